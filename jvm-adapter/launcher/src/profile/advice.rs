@@ -26,8 +26,8 @@ pub fn advice(part: &Part, sharing: Sharing, has_diffs: bool) -> &'static str {
     let is_among = |classes: &[&str]| classes.iter().any(|class| part.name.contains(class));
     match (part.kind, sharing) {
         _ if part.is_of_adapter() => {
-            "SciFS uses this to start threads, load classes and print across JVMs. Reuse threads, and print \
-             less often or from one thread."
+            "SciFS uses this to start threads, load classes and print across JVMs. Each JVM loads a class \
+             only once. If this grows with the run, reuse threads, and print less often or from one thread."
         }
         _ if is_among(&TASK_QUEUES) => {
             "Tasks or messages pass between JVMs. Make each one a millisecond of work or more, or keep \

@@ -102,6 +102,7 @@ impl fmt::Display for Profile {
         if let Some(rank) = self.overloaded_rank() {
             writeln!(f, "\nRank {rank} does far more work than the others.")?;
             writeln!(f, "  Use more threads, or spread the busy ones with --place PATTERN=spread.")?;
+            writeln!(f, "  Threads that SciFS has kept on rank 0 are probably slower elsewhere.")?;
         }
         for warning in &self.warnings {
             writeln!(f, "scifs: the profile is incomplete: {warning}")?;
