@@ -776,6 +776,37 @@ public final class HandoverCases {
     print(stale, interleaved.value[12_345], Arrays.stream(divided.value).sum());
   }
 
+  /** Fills a row in each of the deepest frames, in some of which its barriers have no room. */
+  private static void fillAtEndOfStack(int[][] rows, int[] next, int value) {
+    try {
+      fillAtEndOfStack(rows, next, value);
+    } catch (StackOverflowError e) {
+      // The next frame tries again.
+    }
+    if (next[0] < rows.length) {
+      int[] row = rows[next[0]++];
+      if (next[0] % 2 == 0) {
+        row[0] = value;
+      } else {
+        for (int i = 0; i < row.length; i++) {
+          row[i] = value;
+        }
+      }
+    }
+  }
+
+  public static void storesAtTheEndOfTheStackArrive() throws Exception {
+    int[][] rows = new int[400][8];
+    int other = Cluster.size() - 1;
+    int stale = 0;
+    for (int round = 1; round <= 5; round++) {
+      fillAtEndOfStack(rows, new int[1], round);
+      int remote = Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
+      stale += remote == Arrays.deepHashCode(rows) ? 0 : 1;
+    }
+    print(stale);
+  }
+
   private static final class Tagged extends WeakReference<Object> {
     final String tag;
 

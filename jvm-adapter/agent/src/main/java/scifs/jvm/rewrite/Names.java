@@ -61,6 +61,7 @@ public final class Names {
   static final String PAGED = RUNTIME + "barrier/Paged";
   static final String VOLATILES = RUNTIME + "barrier/Volatiles";
   static final String CHANGED_BLOCKS = RUNTIME + "mirror/Changes";
+  static final String OVERFLOWS = RUNTIME + "mirror/Overflows";
   static final String REFERENCE_METHODS = RUNTIME + "mirror/ReferenceMethods";
   public static final String UPDATE = RUNTIME + "mirror/Update";
   static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";

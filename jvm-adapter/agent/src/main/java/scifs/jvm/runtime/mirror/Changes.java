@@ -97,7 +97,12 @@ public final class Changes {
   @DontInline
   private static void record(Object mirror, int number) {
     synchronized (Heap.LOCK) {
-      markDirty(mirror, Addresses.find(mirror), number);
+      try {
+        markDirty(mirror, Addresses.find(mirror), number);
+      } catch (OutOfMemoryError e) {
+        Overflows.note();
+        throw e;
+      }
     }
   }
 
@@ -288,7 +293,7 @@ public final class Changes {
   /** Returns false if other JVMs can see every store that precedes a release in this one. */
   @ForceInline
   static boolean mayBeUnpublished() {
-    // A publication announces its work before it takes the lag.
-    return Epochs.hasLag() || hasWork;
+    // A publication announces its work before it takes the note or the lag.
+    return Overflows.isNoted() || Epochs.hasLag() || hasWork;
   }
 }

@@ -164,6 +164,9 @@ final class Publication implements LongSupplier {
       ChangeLog.lock();
     }
     try {
+      if (Overflows.isNoted()) {
+        recordLostStores();
+      }
       boolean hasShared = runRounds(inspected);
       FreshPages.logFilled();
       writeLog(hasShared);
@@ -191,10 +194,33 @@ final class Publication implements LongSupplier {
     return address;
   }
 
+  /** Compares all mirrors with their twins. */
+  private static void recordLostStores() {
+    Overflows.clear();
+    try {
+      for (long address : Mirrors.addresses()) {
+        Object mirror = Mirrors.peek(address);
+        int blocks = Block.isReplica(mirror, address) ? Block.countOf(mirror) : 0;
+        for (int number = 0; number < blocks; number++) {
+          if (mayBeUnpublished(new Block(mirror, address, number))) {
+            Changes.markDirty(mirror, address, number);
+          }
+        }
+      }
+    } catch (OutOfMemoryError e) {
+      Overflows.note();
+      throw e;
+    }
+  }
+
+  private static boolean mayBeUnpublished(Block block) {
+    return block.isPaged || Replicas.isChanged(block);
+  }
+
   private static List<Block> unpublished(List<Block> inspected) {
     List<Block> blocks = new ArrayList<>();
     for (Block block : inspected) {
-      if (block.isPaged || Replicas.isChanged(block)) {
+      if (mayBeUnpublished(block)) {
         blocks.add(block);
       }
     }

@@ -16,6 +16,7 @@ public final class Services {
     U.ensureClassInitialized(Materializer.class);
     U.ensureClassInitialized(Pressure.class);
     U.ensureClassInitialized(FreshPages.class);
+    U.ensureClassInitialized(Overflows.class);
     Coherence.initialize();
     Changes.initialize();
     ChangeLog.open(size);
