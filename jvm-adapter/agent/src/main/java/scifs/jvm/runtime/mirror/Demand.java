@@ -105,7 +105,10 @@ final class Demand {
     return edge;
   }
 
-  /** Saves the requests that nearly every program would make, which delay its first threads. */
+  /**
+   * Saves the requests that nearly every program would make. It also gives each worker of a shared
+   * pool an address, without which the worker would count as the JDK's own and not be spread.
+   */
   private static boolean isAlwaysNeeded(Object object, Object holder) {
     Class<?> type = object.getClass();
     boolean isValue =
