@@ -146,11 +146,18 @@ public final class ArraySharingCases {
 
   /** Only the reference is volatile, but this works on real processors. */
   public static void adjacentElementsWithVolatileArray() {
-    class Flags {
-      volatile int[] steps = new int[2];
+    // Only the reference is volatile, so a store to an element would order nothing.
+    class Flag {
+      volatile int[] step = new int[1];
     }
-    Flags flags = new Flags();
-    exchange(polling(id -> flags.steps[id]++, id -> flags.steps[id]));
+    Flag[] flags = {new Flag(), new Flag()};
+    IntConsumer arrive =
+        id -> {
+          int[] next = new int[1];
+          next[0] = flags[id].step[0] + 1;
+          flags[id].step = next;
+        };
+    exchange(polling(arrive, id -> flags[id].step[0]));
   }
 
   public static void adjacentElementsWithFences() {
