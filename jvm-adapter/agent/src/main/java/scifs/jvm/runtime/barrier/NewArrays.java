@@ -27,11 +27,6 @@ public final class NewArrays {
   /** The elements of smaller arrays of arrays are not worth asking the JVM for its free memory. */
   private static final int SMALL_ELEMENTS_MAX = 4096;
 
-  /** A user who sets the size gets it for the arrays of all threads. */
-  private static final class Option {
-    static final boolean IS_SET = System.getProperty(Materializer.PAGED_BYTES_PROPERTY) != null;
-  }
-
   private static volatile boolean hasWarned;
 
   private NewArrays() {}
@@ -43,7 +38,7 @@ public final class NewArrays {
   }
 
   private static boolean staysLocal(long bytes) {
-    return !Option.IS_SET
+    return !Materializer.PAGES_FOR_ALL_THREADS
         && !ThreadContext.of(Thread.currentThread()).isMain
         && Pressure.hasRoomToSpare(bytes);
   }

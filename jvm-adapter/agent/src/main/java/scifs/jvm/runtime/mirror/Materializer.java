@@ -35,10 +35,14 @@ import scifs.jvm.runtime.type.StaticFields;
 
 /** Finds the mirrors of shared objects, and creates those that this JVM does not have. */
 public final class Materializer {
-  public static final String PAGED_BYTES_PROPERTY = "scifs.pagedArrayBytes";
+  private static final String PAGED_BYTES_PROPERTY = "scifs.pagedArrayBytes";
 
   /** The mirrors of a smaller array of primitive values have all its elements. */
   public static final long PAGED_BYTES_MIN = Long.getLong(PAGED_BYTES_PROPERTY, 1 << 20);
+
+  /** A user who sets that size gets it for the arrays of all threads. */
+  public static final boolean PAGES_FOR_ALL_THREADS =
+      System.getProperty(PAGED_BYTES_PROPERTY) != null;
 
   /** A smaller array does not repay a request for its pages. */
   private static final long PREFETCH_BYTES_MIN = 32 << 10;
