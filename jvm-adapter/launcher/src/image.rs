@@ -1,11 +1,13 @@
 //! The cache of images. An image is a JDK's `java.base`, instrumented by one version of the agent.
 //!
-//! For each JDK, the cache has the image `JDK-VERSION`, the lock `JDK.lock` and, during a build, `JDK-new`.
-//! Both parts of the name are hashes.
+//! For each JDK, the cache has the images `JDK-VERSION`, the lock `JDK.lock` and, during a build, `JDK-new`.
+//! Both parts of the name are hashes. A build removes the JDK's other images unless a job is using them. That
+//! job may belong to another installation of SciFS, or run on another machine with the same home directory.
 
 use std::env;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,37 +22,65 @@ use scifs_jobs::{IoContext, tie_to_parent};
 
 const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
 
-/// Returns the directory of the image, after building it if necessary.
-pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<PathBuf, JavaError> {
+/// Every job holds a shared lock on this file of its image.
+const USERS: &str = "users.lock";
+
+/// An image, which stays in the cache for as long as this value exists.
+pub(crate) struct Image {
+    pub(crate) dir: PathBuf,
+    _users: File,
+}
+
+/// Returns the image, after building it if necessary.
+pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<Image, JavaError> {
     let modules = jdk.home.join("lib/modules");
     let modules = modules.metadata().context("look up", &modules)?;
     let version = hash((modules.len(), modules.modified().ok(), fs::read(jar).context("read", jar)?));
-    let cache = cache_dir()?;
-    let prefix = hash(&jdk.home);
-    let image = cache.join(format!("{prefix}-{version}"));
-    if image.exists() {
-        return Ok(image);
-    }
-    let message =
-        format!("scifs: instrumenting the class library of {} (first run only)", jdk.home.display());
-    let spinner = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
-    spinner.enable_steady_tick(Duration::from_millis(200));
+    find_or_build(&cache_dir()?, &hash(&jdk.home), &version, |dir| {
+        let message =
+            format!("scifs: instrumenting the class library of {} (first run only)", jdk.home.display());
+        let spinner = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
+        spinner.enable_steady_tick(Duration::from_millis(200));
+        build(jdk, jar, dir)
+    })
+}
+
+fn find_or_build(
+    cache: &Path,
+    prefix: &str,
+    version: &str,
+    build: impl FnOnce(&Path) -> Result<(), JavaError>,
+) -> Result<Image, JavaError> {
+    // This lock also keeps others from removing the image before it has a user.
     let lock = cache.join(format!("{prefix}.lock"));
-    let _lock = File::create(&lock).and_then(|file| file.lock().map(|()| file)).context("lock", &lock)?;
-    if image.exists() {
-        return Ok(image);
+    let _lock = open_lock(&lock).and_then(|file| file.lock().map(|()| file)).context("lock", &lock)?;
+    let dir = cache.join(format!("{prefix}-{version}"));
+    if !dir.exists() {
+        remove_unused(cache, prefix)?;
+        let new = cache.join(format!("{prefix}-new"));
+        fs::DirBuilder::new().mode(0o700).create(&new).context("create", &new)?;
+        build(&new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+        fs::rename(&new, &dir).context("create", &dir)?;
     }
-    for entry in fs::read_dir(&cache).context("read", &cache)?.flatten() {
-        if entry.file_name().to_string_lossy().starts_with(&format!("{prefix}-")) {
+    let path = dir.join(USERS);
+    let users = open_lock(&path).and_then(|file| file.lock_shared().map(|()| file)).context("lock", &path)?;
+    Ok(Image { dir, _users: users })
+}
+
+/// On NFS, a shared lock needs read access, and an exclusive one needs write access.
+fn open_lock(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).open(path)
+}
+
+fn remove_unused(cache: &Path, prefix: &str) -> Result<(), JavaError> {
+    for entry in fs::read_dir(cache).context("read", cache)?.flatten() {
+        let is_of_jdk = entry.file_name().to_string_lossy().starts_with(&format!("{prefix}-"));
+        if is_of_jdk && open_lock(&entry.path().join(USERS)).is_ok_and(|users| users.try_lock().is_ok()) {
             // An obsolete image that remains only wastes space.
             let _ = fs::remove_dir_all(entry.path());
         }
     }
-    let new = cache.join(format!("{prefix}-new"));
-    fs::DirBuilder::new().mode(0o700).create(&new).context("create", &new)?;
-    build(jdk, jar, &new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
-    fs::rename(&new, &image).context("create", &image)?;
-    Ok(image)
+    Ok(())
 }
 
 fn hash(value: impl Hash) -> String {
@@ -95,6 +125,19 @@ fn prepare_private(dir: &Path) -> Option<PathBuf> {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_new_image_replaces_only_those_that_no_job_uses() {
+        let cache = tempfile::tempdir().unwrap();
+        let obtain = |version| find_or_build(cache.path(), "jdk", version, |_| Ok(())).unwrap();
+        let unused = obtain("1").dir;
+        let used = obtain("2");
+        assert!(!unused.exists());
+        let newest = obtain("3");
+        assert!(used.dir.exists() && newest.dir.exists());
+        let found = find_or_build(cache.path(), "jdk", "2", |_| panic!("the image exists")).unwrap();
+        assert_eq!(found.dir, used.dir);
+    }
 
     #[test]
     fn a_cache_below_a_world_writable_directory_is_not_used() {

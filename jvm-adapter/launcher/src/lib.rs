@@ -196,7 +196,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
             let job = Restartable::new(&args.site, state, args.heap_file.as_deref())?;
             // These errors would otherwise use up the restarts.
             find_library()?;
-            image::ensure(&jdk::Jdk::find()?, &find_jar()?)?;
+            let _image = image::ensure(&jdk::Jdk::find()?, &find_jar()?)?;
             return job.run::<Java>(args.restart, &args.arguments, clusters);
         }
         (None, None) => Job::new::<Java>(&args.site, args.heap_file.as_deref())?,
@@ -214,7 +214,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
     let is_on_another_host = args.site.is_on_hosts() && job.first_rank() > 0;
     let java = Java {
         java: jdk.java(),
-        image,
+        image: image.dir.clone(),
         jar,
         library,
         local,
