@@ -807,6 +807,39 @@ public final class HandoverCases {
     print(stale);
   }
 
+  /** Stores to another row in each frame, so that it is a barrier that overflows the stack. */
+  private static void fillUntilOverflow(int[][] rows, int index, int value) {
+    rows[index][0] = value;
+    fillUntilOverflow(rows, (index + 1) % rows.length, value);
+  }
+
+  public static void storesArriveWhileAnOverflowUnwinds() throws Exception {
+    int[][] rows = new int[20_000][1];
+    int other = Cluster.size() - 1;
+    FutureTask<Integer> overflows =
+        new FutureTask<>(
+            () -> {
+              int stale = 0;
+              for (int round = 1; round <= 5; round++) {
+                // This publishes, so that nothing is left to do from the previous round.
+                Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
+                try {
+                  try {
+                    fillUntilOverflow(rows, 0, round);
+                  } finally {
+                    int remote = Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
+                    stale += remote == Arrays.deepHashCode(rows) ? 0 : 1;
+                  }
+                } catch (StackOverflowError e) {
+                  // The rows have been compared already.
+                }
+              }
+              return stale;
+            });
+    Cluster.startAt(new Thread(null, overflows, "shallow", 256 * 1024), 0);
+    print(overflows.get());
+  }
+
   private static final class Tagged extends WeakReference<Object> {
     final String tag;
 

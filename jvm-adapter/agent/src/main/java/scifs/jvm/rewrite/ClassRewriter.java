@@ -278,6 +278,10 @@ public final class ClassRewriter {
           addInstanceField(Names.RECIPE, "Ljava/lang/Object;");
       case Names.WEAK_REFERENCE, "java/lang/ref/SoftReference", "java/lang/ref/PhantomReference" ->
           addInstanceField(Names.ANCHOR, "Ljava/lang/Object;");
+      case Names.STACK_OVERFLOW -> {
+        int access = ACC_PUBLIC | ACC_STATIC | ACC_VOLATILE | ACC_SYNTHETIC;
+        node.fields.add(new FieldNode(access, Names.OVERFLOW_NOTE, "Z", null, null));
+      }
       default -> {}
     }
   }

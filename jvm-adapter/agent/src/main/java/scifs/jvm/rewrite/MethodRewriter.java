@@ -20,8 +20,6 @@ import static org.objectweb.asm.Opcodes.PUTSTATIC;
 import static org.objectweb.asm.Opcodes.SIPUSH;
 
 import java.util.BitSet;
-import java.util.HashSet;
-import java.util.List;
 import java.util.Set;
 import org.objectweb.asm.Handle;
 import org.objectweb.asm.Type;
@@ -29,11 +27,9 @@ import org.objectweb.asm.commons.AnalyzerAdapter;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.FieldInsnNode;
 import org.objectweb.asm.tree.IntInsnNode;
-import org.objectweb.asm.tree.LabelNode;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 import org.objectweb.asm.tree.MultiANewArrayInsnNode;
-import org.objectweb.asm.tree.TryCatchBlockNode;
 import org.objectweb.asm.tree.TypeInsnNode;
 import org.objectweb.asm.tree.VarInsnNode;
 
@@ -42,15 +38,6 @@ final class MethodRewriter {
   private static final String LINK_DESCRIPTOR =
       "(Ljava/lang/invoke/MethodHandles$Lookup;Ljava/lang/String;Ljava/lang/invoke/MethodType;"
           + "Ljava/lang/invoke/MethodHandle;)Ljava/lang/invoke/CallSite;";
-
-  private static final String STACK_OVERFLOW = "java/lang/StackOverflowError";
-
-  private static final List<String> OVERFLOW_TYPES =
-      List.of(
-          STACK_OVERFLOW,
-          "java/lang/VirtualMachineError",
-          "java/lang/Error",
-          "java/lang/Throwable");
 
   private final ClassRewriter context;
   private final ClassInfo owner;
@@ -96,33 +83,10 @@ final class MethodRewriter {
         method.instructions.remove(instruction);
       }
     }
-    noteOverflows();
     // The assignment of a final field uses a temporary variable.
     method.maxLocals += 2;
     new MonitorRewriter(owner, method).rewrite(context.patches.forwards(owner.name, method));
-  }
-
-  /** Starts each handler that can catch a stack overflow with the note of {@code Overflows}. */
-  private void noteOverflows() {
-    Set<LabelNode> handlers = new HashSet<>();
-    for (TryCatchBlockNode block : method.tryCatchBlocks) {
-      if (block.type != null
-          && OVERFLOW_TYPES.contains(block.type)
-          && handlers.add(block.handler)) {
-        AbstractInsnNode first = block.handler;
-        while (first.getOpcode() < 0) {
-          first = first.getNext();
-        }
-        Code code = new Code();
-        code.visitInsn(DUP);
-        code.visitTypeInsn(INSTANCEOF, STACK_OVERFLOW);
-        code.visitFieldInsn(GETSTATIC, Names.OVERFLOWS, "CAUGHT", "[Z");
-        code.visitInsn(SWAP);
-        code.visitInsn(ICONST_1);
-        code.visitInsn(BASTORE);
-        method.instructions.insertBefore(first, code.instructions);
-      }
-    }
+    new OverflowHandlers(method).rewrite();
   }
 
   private boolean hasFastPath(AbstractInsnNode instruction) {

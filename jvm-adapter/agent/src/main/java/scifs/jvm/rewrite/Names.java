@@ -28,6 +28,7 @@ public final class Names {
   public static final String CLASS_VALUES = PREFIX + "values";
   public static final String RECIPE = PREFIX + "recipe";
   public static final String SURFACE_ARRAYS = PREFIX + "arrays";
+  public static final String OVERFLOW_NOTE = PREFIX + "caught";
   public static final String ANCHOR = PREFIX + "anchor";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
@@ -42,6 +43,7 @@ public final class Names {
 
   public static final String OBJECT = "java/lang/Object";
   static final String STRING = "java/lang/String";
+  static final String STACK_OVERFLOW = "java/lang/StackOverflowError";
   static final String WEAK_REFERENCE = "java/lang/ref/WeakReference";
   static final String IMAGE_SURFACE = "sun/awt/image/BufImgSurfaceData";
   public static final String UNSAFE = "jdk/internal/misc/Unsafe";
@@ -61,7 +63,6 @@ public final class Names {
   static final String PAGED = RUNTIME + "barrier/Paged";
   static final String VOLATILES = RUNTIME + "barrier/Volatiles";
   static final String CHANGED_BLOCKS = RUNTIME + "mirror/Changes";
-  static final String OVERFLOWS = RUNTIME + "mirror/Overflows";
   static final String REFERENCE_METHODS = RUNTIME + "mirror/ReferenceMethods";
   public static final String UPDATE = RUNTIME + "mirror/Update";
   static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";

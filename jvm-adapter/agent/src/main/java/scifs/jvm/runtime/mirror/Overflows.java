@@ -4,22 +4,21 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.OnEntry;
+import scifs.jvm.rewrite.Names;
+import scifs.jvm.runtime.object.Jdk;
 
 /**
  * Notes that a {@link StackOverflowError} may have kept stores from being recorded.
  *
  * <p>A barrier follows its store, so it can overflow when the store has happened. Preventing that
- * would slow down every barrier. Instead, each handler that catches the error leaves a note, and
- * the next publication compares all mirrors with their twins.
+ * would slow down every barrier. Instead, a note is left before any handler gets the error, and the
+ * next publication compares all mirrors with their twins.
+ *
+ * <p>The note is a static field that the image adds to the error's class. A handler has loaded that
+ * class already, whereas loading any other could overflow the stack again.
  */
 public final class Overflows {
-  /**
-   * A handler may have no room for a call. It sets the element whose index is the result of {@code
-   * instanceof}, so only the second one has a meaning.
-   */
-  public static final boolean[] CAUGHT = new boolean[2];
-
-  private static final int NOTE = 1;
+  private static final long NOTE = Jdk.offset(StackOverflowError.class, Names.OVERFLOW_NOTE);
 
   private Overflows() {}
 
@@ -32,17 +31,16 @@ public final class Overflows {
 
   /** Says that a store may not have been recorded. */
   static void note() {
-    CAUGHT[NOTE] = true;
+    U.putBooleanVolatile(StackOverflowError.class, NOTE, true);
   }
 
   @ForceInline
   static boolean isNoted() {
-    return CAUGHT[NOTE];
+    return U.getBooleanVolatile(StackOverflowError.class, NOTE);
   }
 
   /** Removes the note. The stores of every thread that has left it are visible afterwards. */
   static void clear() {
-    CAUGHT[NOTE] = false;
-    U.fullFence();
+    U.putBooleanVolatile(StackOverflowError.class, NOTE, false);
   }
 }
