@@ -13,7 +13,6 @@ mod measurement;
 mod membership;
 mod memory;
 mod nbd;
-mod omp;
 mod pages;
 mod report;
 mod restart;
@@ -64,8 +63,6 @@ enum Command {
     Restart(restart::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
     Nbd(nbd::Options),
-    /// Compare MUSCLE and Clustal Omega under scifs spread with one and two local threads.
-    Omp(omp::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]
     HeapWorker(heap::pauses::Options),
@@ -106,7 +103,6 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Restart(options) => restart::compare(options),
         Command::RestartWorker(options) => restart::run_worker(options),
         Command::Nbd(options) => nbd::compare(options),
-        Command::Omp(options) => omp::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),
         Command::Serve(options) => Ok(fabric::serve(options)?),
         Command::PagesWorker(options) => pages::generator::run_worker(options),

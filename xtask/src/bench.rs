@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: runs the benchmarks on a release build, over TCP on the host and verbs in the guest.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
@@ -49,8 +49,9 @@ enum Benchmark {
     Restart,
     /// Block device exports, compared with the memory plugin of nbdkit
     Nbd,
-    /// MUSCLE and Clustal Omega on two nodes, compared with one and two local threads
-    Omp,
+    /// Threaded, OpenMP and Java applications on two nodes, compared with one and two local CPUs; takes hours
+    #[value(alias = "omp")]
+    SpeedUp,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
     /// A NumPy array of 1 GiB that two nodes share, compared with Dask and Redis
@@ -82,13 +83,13 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Restart, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
-    (Benchmark::Omp, Fabric::Tcp),
+    (Benchmark::SpeedUp, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
     (Benchmark::Go, Fabric::Tcp),
 ];
 
-/// The options of the other benchmarks that the `jvm`, `python` and `go` benchmarks also accept.
+/// The options of the other benchmarks that `speed-up`, `jvm`, `python` and `go` also accept.
 const COMMON_OPTIONS: [&str; 1] = ["--json"];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -119,25 +120,24 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if includes(Benchmark::Nbd) {
         setup::ensure(&[Capability::Nbd])?;
     }
-    if includes(Benchmark::Omp) {
-        setup::ensure(&[Capability::Spread])?;
+    if includes(Benchmark::SpeedUp) {
+        setup::ensure(&[Capability::Applications])?;
     }
-    if includes(Benchmark::Omp) || includes(Benchmark::Jvm) {
+    let includes_java = includes(Benchmark::SpeedUp) || includes(Benchmark::Jvm);
+    if includes_java {
         setup::ensure(&[Capability::Hosts])?;
-    }
-    if includes(Benchmark::Jvm) {
         let _spinner = progress::announce("building the JVM adapter".into());
         java::build_adapter()?;
     }
-    if includes(Benchmark::Apps) || includes(Benchmark::Jvm) {
+    if includes(Benchmark::Apps) || includes_java {
         let _spinner = progress::announce("building the Java benchmarks".into());
-        java::package("bench/java/pom.xml", &[])?;
+        build_jar()?;
     }
     build_products(&["--release", "-pscifs-bench", "-pscifs-python"])?;
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
-        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go)
+        if matches!(benchmark, Benchmark::SpeedUp | Benchmark::Jvm | Benchmark::Python | Benchmark::Go)
             && options.benchmark.is_none()
         {
             arguments.retain(|argument| COMMON_OPTIONS.contains(&argument.as_str()));
@@ -166,8 +166,8 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Durability => "durability",
         Benchmark::Restart => "restart",
         Benchmark::Nbd => "nbd",
-        Benchmark::Omp => "omp",
-        Benchmark::Jvm => return Ok(java_command()),
+        Benchmark::SpeedUp => return Ok(speed_up_command(&release_scifs())),
+        Benchmark::Jvm => return Ok(java_command(&release_scifs())),
         Benchmark::Python => return python_command(),
         Benchmark::Go => return go_command(),
     };
@@ -185,6 +185,14 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
     })
 }
 
+fn release_scifs() -> PathBuf {
+    paths::target().join("release/scifs")
+}
+
+pub(crate) fn build_jar() -> Result<(), Error> {
+    java::package("bench/java/pom.xml", &[])
+}
+
 fn jar() -> PathBuf {
     paths::workspace().join("bench/java/target/scifs-bench.jar")
 }
@@ -195,10 +203,16 @@ fn apps_command() -> Command {
     command
 }
 
-fn java_command() -> Command {
+pub(crate) fn speed_up_command(scifs: &Path) -> Command {
+    let mut command = java_command(scifs);
+    command.arg("--speed-up");
+    command
+}
+
+fn java_command(scifs: &Path) -> Command {
     let mut command = Command::new("java");
     java::export_agent(&mut command).arg("-jar").arg(jar());
-    command.arg("--scifs").arg(paths::target().join("release/scifs"));
+    command.arg("--scifs").arg(scifs);
     command.arg("--work").arg(paths::target().join("bench-applications"));
     command.current_dir(paths::workspace());
     command
@@ -208,14 +222,14 @@ fn python_command() -> Result<Command, Error> {
     let _spinner = progress::announce("installing the Python package".into());
     let venv = Venv::ensure()?;
     venv.install(&paths::target().join("release"))?;
-    venv.benchmark(&paths::target().join("release/scifs"))
+    venv.benchmark(&release_scifs())
 }
 
 fn go_command() -> Result<Command, Error> {
     setup::ensure(&[Capability::Exec])?;
     let mut command = Command::new("go");
     command.arg("run").arg(paths::workspace().join("bench/go/readers.go"));
-    command.arg("--scifs").arg(paths::target().join("release/scifs"));
+    command.arg("--scifs").arg(release_scifs());
     Ok(command)
 }
 

@@ -18,6 +18,7 @@ const IP: Need = Need(AdminProgram("ip"), "iproute2");
 const JDK: Need = Need(Program("javac"), "default-jdk-headless");
 const KMOD: Need = Need(AdminProgram("modprobe"), "kmod");
 const LIBC: Need = Need(Header("stdio.h"), "libc6-dev");
+const MUSCLE: Need = Need(Program("muscle"), "muscle");
 const PYTHON: Need = Need(File(super::probe::PYTHON), "python3");
 const RDMA_CM: Need = Need(Library("librdmacm.so.1"), "librdmacm1");
 const STRIP: Need = Need(Program("strip"), "binutils");
@@ -39,6 +40,8 @@ pub(crate) enum Capability {
     Fuse,
     /// Build and run the example programs and the test applications
     Languages,
+    /// Compress a file in the demo
+    Xz,
     /// Build programs that use LMDB
     Lmdb,
     /// Build Go and musl programs, and debug them under scifs exec
@@ -57,6 +60,8 @@ pub(crate) enum Capability {
     Mpi,
     /// Build and run the programs that test scifs spread
     Spread,
+    /// Measure the speed-up of threaded and OpenMP applications
+    Applications,
     /// Run third-party file system tests
     FileTests,
     /// Compare everyday work on files with bindfs
@@ -109,6 +114,7 @@ impl Capability {
             Self::Rdma => &[IP, KMOD, VERBS, VERBS_PROVIDERS, RDMA_CM],
             Self::Fuse => &[Need(Program("fusermount3"), "fuse3")],
             Self::Languages => &[CC, CXX, LIBC, PYTHON, Need(Program("pkg-config"), "pkgconf")],
+            Self::Xz => &[XZ],
             Self::Lmdb => &[CC, Need(Header("lmdb.h"), "liblmdb-dev")],
             Self::Exec => &[
                 Need(Program("go"), "golang-go"),
@@ -121,7 +127,9 @@ impl Capability {
             Self::Databases => {
                 &[PYTHON, Need(PythonModule("lmdb"), "python3-lmdb"), Need(Postgres, "postgresql")]
             }
-            Self::Soak => &[CC, LIBC, UNSHARE, Need(Program("git"), "git"), Need(Postgres, "postgresql")],
+            Self::Soak => {
+                &[CC, LIBC, UNSHARE, XZ, ZSTD, Need(Program("git"), "git"), Need(Postgres, "postgresql")]
+            }
             Self::Java => &[JDK, Need(Program("mvn"), "maven")],
             Self::Python => &[PYTHON, Need(PythonModule("ensurepip"), "python3-venv")],
             // This program is the server too, and unlike redis-server its package starts no service.
@@ -138,9 +146,19 @@ impl Capability {
                 Need(Program("gfortran"), "gfortran"),
                 Need(Program("go"), "golang-go"),
                 Need(Program("musl-gcc"), "musl-tools"),
-                Need(Program("muscle"), "muscle"),
                 Need(Program("clustalo"), "clustalo"),
                 Need(Program("script"), "bsdutils"),
+                MUSCLE,
+                XZ,
+                ZSTD,
+            ],
+            Self::Applications => &[
+                Need(Program("bwa"), "bwa"),
+                Need(Program("gm"), "graphicsmagick"),
+                Need(Program("povray"), "povray"),
+                Need(Program("primesieve"), "primesieve-bin"),
+                Need(Program("x264"), "x264"),
+                MUSCLE,
                 XZ,
                 ZSTD,
             ],

@@ -5,10 +5,10 @@ use std::process::Command;
 use super::mounts::{scifs_program, with_timeout};
 use super::runner::Runner;
 use super::rust::Tests;
-use crate::error::{Error, output_of};
-use crate::java;
+use crate::error::{Context, Error, output_of};
 use crate::once::Once;
 use crate::setup::{self, Capability};
+use crate::{bench, java};
 
 /// The JUnit classes that have suites of their own. [`acceptance`] runs all others.
 const DIFFERENTIAL: &str = "DifferentialTest";
@@ -70,6 +70,25 @@ pub(super) fn features(runner: &Runner) -> Result<(), Error> {
 
 pub(super) fn programs(runner: &Runner) -> Result<(), Error> {
     run_junit(runner, DIFFERENTIAL, ROTATING)
+}
+
+/// The benchmark is written in Java, whatever the language of its applications.
+pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Hosts, Capability::Spread])?;
+    bench::build_jar()?;
+    let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
+    let chart = out.path().join("chart.svg");
+    // The second run must keep the bar of the first.
+    for application in ["xz", "muscle"] {
+        let mut benchmark = bench::speed_up_command(&scifs_program());
+        benchmark.args(["applications", "--link", "lan", "--rounds", "1", "--only", application]);
+        runner.check(benchmark.arg("--chart").arg(&chart))?;
+    }
+    let drawing = std::fs::read_to_string(&chart).context(|| format!("read {}", chart.display()))?;
+    if !drawing.contains(">xz<") || !drawing.contains(">MUSCLE<") {
+        runner.fail(&format!("the chart lacks an application:\n{drawing}"));
+    }
+    Ok(())
 }
 
 fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {

@@ -234,6 +234,8 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/servers", Remainder, Busy, 80, Programs(jvm::servers)).about("Java servers under load"),
     suite("benchmarks", Remainder, Busy, 40, Rust(BENCHMARKS, rust::on_host))
         .about("the benchmarks, with tiny workloads"),
+    suite("speed-up", Remainder, Busy, 60, Programs(jvm::speed_up))
+        .about("the benchmark of applications compares their output and draws its chart"),
     suite("litmus/4", Remainder, Alone, 35, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
     suite("vm/scattered", Remainder, Light, 10, Programs(vm::scattered))
@@ -247,7 +249,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
     suite("soak", Remainder, Busy, 185, Programs(soak::soak))
-        .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
+        .about("Java, OpenMP, xz, PostgreSQL and file work on one cluster leak nothing"),
     suite("python/benchmarks", Remainder, Light, 25, Programs(python::benchmarks))
         .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
@@ -263,7 +265,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("chart", Remainder, Light, 20, Programs(packaging::chart))
         .about("the Helm chart on a real API server; needs micromamba"),
     suite("package", Remainder, Light, 270, Programs(packaging::package))
-        .about("the packages, installed in a new Debian root"),
+        .about("the packages in a new Debian root, also with --hosts"),
     suite("demo", Remainder, Alone, 285, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
     suite("guest", Remainder, Busy, 70, Rust(GUEST, guests::command)).about("the QEMU guest runner"),

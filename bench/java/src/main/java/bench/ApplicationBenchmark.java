@@ -2,8 +2,10 @@ package bench;
 
 import bench.Report.Failure;
 import bench.Report.Row;
+import bench.SpeedUps.Times;
 import bench.applications.Application;
 import bench.applications.Invocation;
+import bench.applications.NotInstalled;
 import bench.applications.Output;
 import bench.applications.Preparation;
 import bench.applications.Size;
@@ -17,17 +19,20 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 
-/** Times unmodified applications as whole processes, in plain Java and under {@code scifs java}. */
+/** Times unmodified applications as whole processes, with and without SciFS. */
 final class ApplicationBenchmark {
-  private static final String TWO_NODES = Path.of("bench/two-nodes.sh").toAbsolutePath().toString();
+  private static final String SCRIPT = Path.of("bench/two-nodes.sh").toAbsolutePath().toString();
 
   private enum Mode {
     PLAIN("plain"),
     PLAIN_ON_TWO_CPUS("plain on two CPUs"),
-    ONE_JVM("one JVM"),
-    TWO_JVMS("two JVMs");
+    ONE_NODE("one node"),
+    TWO_NODES("two nodes");
 
     private final String label;
 
@@ -51,15 +56,19 @@ final class ApplicationBenchmark {
   private final WorkDirectory work;
   private final List<Mode> adaptedModes;
 
-  ApplicationBenchmark(Options options, Report report, Size size) {
+  /** Null unless the user has asked for a chart. */
+  private final SpeedUps speedUps;
+
+  ApplicationBenchmark(Options options, Report report, Size size) throws IOException {
     this.options = options;
     this.report = report;
     this.size = size;
+    this.speedUps = options.chart() == null ? null : new SpeedUps(options.chart(), options.link());
     this.work = new WorkDirectory(options.work());
     this.adaptedModes =
         size == Size.SHORT && !options.speedUp()
-            ? List.of(Mode.ONE_JVM, Mode.TWO_JVMS)
-            : List.of(Mode.TWO_JVMS);
+            ? List.of(Mode.ONE_NODE, Mode.TWO_NODES)
+            : List.of(Mode.TWO_NODES);
   }
 
   void run() throws IOException, InterruptedException {
@@ -83,7 +92,7 @@ final class ApplicationBenchmark {
 
   private String measureRoundTrip() throws IOException, InterruptedException {
     Process process =
-        new ProcessBuilder(TWO_NODES, "--link", options.link(), "--round-trip")
+        new ProcessBuilder(SCRIPT, "--link", options.link(), "--round-trip")
             .redirectError(ProcessBuilder.Redirect.INHERIT)
             .start();
     String roundTrip = process.inputReader().readLine();
@@ -99,13 +108,29 @@ final class ApplicationBenchmark {
     try {
       Invocation invocation = new Preparation(work).prepare(application, size);
       Path directory = work.runs(application.label() + "-" + lowerCase(size));
-      Map<Mode, Row> rows = new Series(title, invocation, application.output(), directory).run();
+      Series series = new Series(title, invocation, application.output(), directory);
+      Map<Mode, Row> rows = series.run();
       rows.values().forEach(report::add);
+      updateChart(application, series.times());
       return rows;
+    } catch (NotInstalled missing) {
+      report.addFailure(new Failure(title, "it is not installed; " + missing.getMessage()));
+      return Map.of();
     } catch (IOException error) {
       System.err.println("  " + title + ": " + error);
       report.addFailure(new Failure(title, error.toString()));
       return Map.of();
+    }
+  }
+
+  private void updateChart(Application application, Optional<Times> times) throws IOException {
+    if (speedUps == null) {
+      return;
+    }
+    if (times.isPresent()) {
+      speedUps.put(application, times.get());
+    } else {
+      speedUps.remove(application);
     }
   }
 
@@ -127,8 +152,8 @@ final class ApplicationBenchmark {
     /** The times so far. A mode is removed when a run fails, and is not tried again. */
     private final Map<Mode, List<Double>> seconds = new EnumMap<>(Mode.class);
 
-    /** The output of the first run, which is in plain Java. It is null until then. */
-    private List<String> expected;
+    /** The checksum of the first run, which is without SciFS. It is empty until then. */
+    private OptionalLong expected = OptionalLong.empty();
 
     Series(String title, Invocation invocation, Output output, Path directory) {
       this.title = title;
@@ -158,7 +183,7 @@ final class ApplicationBenchmark {
       double plain = Timing.median(seconds.get(Mode.PLAIN));
       if (seconds.containsKey(Mode.PLAIN_ON_TWO_CPUS)) {
         double speedUp = plain / Timing.median(seconds.get(Mode.PLAIN_ON_TWO_CPUS));
-        report.addNote("%s: plain Java's own speed-up on two CPUs is %.2f", title, speedUp);
+        report.addNote("%s: its own speed-up on two CPUs is %.2f", title, speedUp);
       }
       Map<Mode, Row> rows = new EnumMap<>(Mode.class);
       for (Mode mode : adaptedModes) {
@@ -169,6 +194,16 @@ final class ApplicationBenchmark {
       return rows;
     }
 
+    /** Returns nothing unless all three ways of measuring a speed-up have succeeded. */
+    Optional<Times> times() {
+      List<Mode> modes = List.of(Mode.PLAIN, Mode.PLAIN_ON_TWO_CPUS, Mode.TWO_NODES);
+      if (!seconds.keySet().containsAll(modes)) {
+        return Optional.empty();
+      }
+      List<Double> medians = modes.stream().map(mode -> Timing.median(seconds.get(mode))).toList();
+      return Optional.of(new Times(medians.get(0), medians.get(1), medians.get(2)));
+    }
+
     private String name(Mode mode) {
       return title + ": " + mode.label;
     }
@@ -177,7 +212,7 @@ final class ApplicationBenchmark {
       System.err.printf("  %s, round %d of %d ... ", name(mode), round, options.rounds());
       Path run = Files.createDirectory(directory.resolve(lowerCase(mode) + "-" + round));
       try {
-        double elapsed = time(options.speedUp() ? confinedCommand(mode) : command(mode), run);
+        double elapsed = time(command(mode), invocation.exitCode(), run);
         check(run);
         seconds.get(mode).add(elapsed);
         System.err.printf(Locale.ROOT, "%.1f s%n", elapsed);
@@ -193,40 +228,40 @@ final class ApplicationBenchmark {
     }
 
     private List<String> command(Mode mode) {
-      return switch (mode) {
-        case PLAIN, PLAIN_ON_TWO_CPUS -> invocation.plainCommand();
-        case ONE_JVM -> invocation.command(List.of(options.scifs(), "java", "--nodes", "1"));
-        case TWO_JVMS -> invocation.command(List.of(options.scifs(), "java", "--nodes", "2"));
-      };
-    }
-
-    private List<String> confinedCommand(Mode mode) {
-      if (mode == Mode.TWO_JVMS) {
-        return invocation.command(
-            List.of(TWO_NODES, "--link", options.link(), options.scifs(), "java"));
+      if (!options.speedUp()) {
+        String nodes = mode == Mode.ONE_NODE ? "1" : "2";
+        return mode == Mode.PLAIN
+            ? invocation.plainCommand()
+            : join(invocation.scifsArguments("--nodes", nodes), options.scifs());
+      }
+      if (mode == Mode.TWO_NODES) {
+        return join(invocation.scifsArguments(), SCRIPT, "--link", options.link(), options.scifs());
       }
       String cpus = mode == Mode.PLAIN_ON_TWO_CPUS ? "0,1" : "0";
-      List<String> command = new ArrayList<>(List.of("taskset", "--cpu-list", cpus));
-      command.addAll(invocation.plainCommand());
-      return command;
+      return join(invocation.plainCommand(), "taskset", "--cpu-list", cpus);
     }
 
     private void check(Path run) throws IOException, FailedRun {
-      List<String> lines = output.read(run);
+      OptionalLong checksum = output.checksum(run);
       // Some applications exit with 0 after an error, and two empty results would be equal.
-      if (lines.isEmpty()) {
+      if (checksum.isEmpty()) {
         throw new FailedRun("the expected output is missing");
       }
-      if (expected == null) {
-        expected = lines;
-      } else if (!lines.equals(expected)) {
-        throw new FailedRun("the output differs from that of the first run in plain Java");
+      if (expected.isEmpty()) {
+        expected = checksum;
+      } else if (!checksum.equals(expected)) {
+        throw new FailedRun("the output differs from that of the first run without SciFS");
       }
     }
   }
 
+  /** Returns a command that starts with a launcher. */
+  private static List<String> join(List<String> rest, String... launcher) {
+    return Stream.concat(Stream.of(launcher), rest.stream()).toList();
+  }
+
   /** Runs a command in a directory, and returns the seconds from its start to its exit. */
-  private double time(List<String> command, Path directory)
+  private double time(List<String> command, int exitCode, Path directory)
       throws IOException, InterruptedException, FailedRun {
     Files.writeString(directory.resolve("command"), String.join(" ", command) + "\n");
     ProcessBuilder builder =
@@ -247,7 +282,7 @@ final class ApplicationBenchmark {
       throw new FailedRun("timed out after " + options.timeoutSeconds() + " s");
     }
     double elapsed = (System.nanoTime() - start) / 1e9;
-    if (process.exitValue() != 0) {
+    if (process.exitValue() != exitCode) {
       throw new FailedRun("exit code " + process.exitValue());
     }
     return elapsed;

@@ -1,7 +1,9 @@
 package bench;
 
 import bench.applications.Application;
+import bench.applications.Kind;
 import bench.applications.Size;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -18,6 +20,7 @@ record Options(
     List<Application> applications,
     boolean speedUp,
     String link,
+    Path chart,
     int rounds,
     int timeoutSeconds) {
   private static final List<String> BENCHMARKS =
@@ -46,16 +49,19 @@ record Options(
             .map(Application::label)
             .collect(Collectors.joining(","));
     return """
-        usage: scifs-bench.jar --scifs BINARY [--json] [OPTION]... [BENCHMARK]...
-        benchmarks: %s
-        options of the benchmarks applications and long:
-          --only NAMES       some of %s
-          --speed-up         compare plain Java on one CPU with two nodes of one CPU each
-          --link NAME        the same, over loopback (the default), lan or slow
-          --rounds N         how often to run each application in each way (default: %d)
-          --timeout SECONDS  the limit for one run (default: %d)
-          --work DIR         where to keep downloads, inputs and output (default: %s)
-        """
+    usage: scifs-bench.jar --scifs BINARY [--json] [OPTION]... [BENCHMARK]...
+    benchmarks: %s
+    options of the benchmarks applications and long:
+      --only NAMES       some of %s
+      --speed-up         compare one CPU with two CPUs, and with two nodes of one CPU each;
+                         this includes the native applications
+      --link NAME        the same, over loopback (the default), lan or slow
+      --chart FILE.svg   draw the speed-ups, and keep their times in FILE.tsv;
+                         applications that this run does not measure stay in both
+      --rounds N         how often to run each application in each way (default: %d)
+      --timeout SECONDS  the limit for one run (default: %d)
+      --work DIR         where to keep downloads, inputs and output (default: %s)
+    """
         .formatted(
             String.join(" ", BENCHMARKS),
             applications,
@@ -73,6 +79,7 @@ record Options(
     List<Application> only = new ArrayList<>();
     boolean speedUp = false;
     String link = "loopback";
+    Path chart = null;
     int rounds = DEFAULT_ROUNDS;
     int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
     Iterator<String> words = List.of(args).iterator();
@@ -88,6 +95,10 @@ record Options(
           link = link(value(word, words));
           speedUp = true;
         }
+        case "--chart" -> {
+          chart = chart(value(word, words));
+          speedUp = true;
+        }
         case "--rounds" -> rounds = positiveValue(word, words);
         case "--timeout" -> timeoutSeconds = positiveValue(word, words);
         default -> benchmarks.add(benchmark(word));
@@ -97,7 +108,10 @@ record Options(
       throw new IllegalArgumentException("--scifs is required");
     }
     List<Application> applications =
-        only.isEmpty() ? List.of(Application.values()) : only.stream().distinct().toList();
+        only.isEmpty() ? defaultApplications(speedUp) : only.stream().distinct().toList();
+    if (benchmarks.isEmpty() && speedUp) {
+      benchmarks.add("long");
+    }
     if (benchmarks.contains("long")
         && applications.stream().noneMatch(it -> it.supports(Size.LONG))) {
       throw new IllegalArgumentException("none of the selected applications has a long run");
@@ -107,7 +121,23 @@ record Options(
       benchmarks.addAll(only.isEmpty() ? BENCHMARKS : List.of("applications", "long"));
     }
     return new Options(
-        scifs, json, benchmarks, work, applications, speedUp, link, rounds, timeoutSeconds);
+        scifs, json, benchmarks, work, applications, speedUp, link, chart, rounds, timeoutSeconds);
+  }
+
+  /** Without a CPU for each node, a native program could use both and never leave rank 0. */
+  private static List<Application> defaultApplications(boolean speedUp) {
+    return Arrays.stream(Application.values())
+        .filter(application -> speedUp || application.kind() == Kind.JAVA)
+        .toList();
+  }
+
+  private static Path chart(String name) {
+    Path chart = Path.of(name).toAbsolutePath();
+    if (!name.endsWith(".svg") || !Files.isDirectory(chart.getParent())) {
+      throw new IllegalArgumentException(
+          "--chart needs a name like chart.svg in a directory that exists");
+    }
+    return chart;
   }
 
   private static String value(String option, Iterator<String> words) {

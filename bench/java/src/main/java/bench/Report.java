@@ -20,7 +20,8 @@ final class Report {
 
     String json() {
       return format(
-          "{\"workload\": \"%s\", \"unit\": \"%s\", \"baseline\": %f, \"scifs\": %f, \"ratio\": %f}",
+          "{\"workload\": \"%s\", \"unit\": \"%s\", \"baseline\": %f, \"scifs\": %f, \"ratio\":"
+              + " %f}",
           workload, unit, baseline, scifs, ratio());
     }
   }
@@ -36,7 +37,7 @@ final class Report {
     }
   }
 
-  private static final String TITLE = "JVM adapter on JDK " + Runtime.version().feature();
+  private static final String TITLE = "SciFS with JDK " + Runtime.version().feature();
 
   private final List<Row> rows = new ArrayList<>();
   private final Map<String, Costs> excess = new LinkedHashMap<>();

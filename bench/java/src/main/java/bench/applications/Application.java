@@ -1,44 +1,80 @@
 package bench.applications;
 
+import static bench.applications.Kind.JAVA;
+import static bench.applications.Kind.OPENMP;
+import static bench.applications.Kind.THREADS;
+
 import java.util.Locale;
 
 /** The applications that are measured, and the output by which their runs are compared. */
 public enum Application {
+  /** A compressor. */
+  XZ("xz", THREADS, Output.files(Output.STDOUT)),
+  /** Another compressor. */
+  ZSTD("zstd", THREADS, Output.files(Output.STDOUT)),
+  /** A counter of prime numbers. */
+  PRIMESIEVE("primesieve", THREADS, Output.files(Output.STDOUT)),
+  /** A video encoder. */
+  X264("x264", THREADS, Output.files(Output.STDOUT)),
+  /** A ray tracer. The comments in its image include the date. */
+  POVRAY("POV-Ray", THREADS, Output.files("image.ppm").exceptLinesStartingWith("#")),
+  /** An aligner of DNA reads. The PG header repeats the command line. */
+  BWA("BWA", THREADS, Output.files(Output.STDOUT).exceptLinesStartingWith("@PG")),
+  /** An aligner of proteins. */
+  MUSCLE("MUSCLE", OPENMP, Output.files("aligned.fa")),
+  /** The kernel of a simulation of neutron transport. */
+  XSBENCH("XSBench", OPENMP, Output.files(Output.STDOUT).onlyLinesContaining("checksum")),
+  /** A simulation of a shock wave. */
+  LULESH("LULESH", OPENMP, Output.files(Output.STDOUT).onlyLinesContaining("Origin Energy")),
+  /** A toolkit for images, which applies four filters. */
+  GRAPHICSMAGICK("GraphicsMagick", OPENMP, Output.files("filtered.ppm")),
   /** A ray tracer. It compares its image with a reference image itself, and logs the result. */
-  SUNFLOW(Output.files("{stdout,stderr}").onlyLinesContaining("Image check passed")),
+  SUNFLOW(
+      "Sunflow", JAVA, Output.files("{stdout,stderr}").onlyLinesContaining("Image check passed")),
   /**
    * An aligner of DNA reads. Its threads write in any order, and the PG header repeats the command
    * line.
    */
-  BBMAP(Output.files("aligned.sam").exceptLinesStartingWith("@PG").inAnyOrder()),
+  BBMAP("BBMap", JAVA, Output.files("aligned.sam").exceptLinesStartingWith("@PG").inAnyOrder()),
   /** A filter that removes adapters and unreliable bases from DNA reads. */
-  TRIMMOMATIC(Output.files("trimmed.fq")),
+  TRIMMOMATIC("Trimmomatic", JAVA, Output.files("trimmed.fq")),
   /** A toolkit for text, which trains a topic model. */
-  MALLET(Output.files("topics.txt")),
+  MALLET("MALLET", JAVA, Output.files("topics.txt")),
   /** A toolkit for machine learning, which trains a random forest and prints how long it took. */
-  WEKA(Output.files(Output.STDOUT).exceptLinesStartingWith("Time")),
+  WEKA("Weka", JAVA, Output.files(Output.STDOUT).exceptLinesStartingWith("Time")),
   /** A static analyzer of Java sources. The order of its findings depends on its threads. */
-  PMD(Output.files(Output.STDOUT).inAnyOrder()),
+  PMD("PMD", JAVA, Output.files(Output.STDOUT).inAnyOrder()),
   /** A decompiler of Java classes. */
-  VINEFLOWER(Output.files("decompiled/**.java"));
+  VINEFLOWER("Vineflower", JAVA, Output.files("decompiled/**.java"));
 
+  private final String title;
+  private final Kind kind;
   private final Output output;
 
-  Application(Output output) {
+  Application(String title, Kind kind, Output output) {
+    this.title = title;
+    this.kind = kind;
     this.output = output;
   }
 
-  /** Returns the part of the output that must equal that of plain Java. */
+  /** Returns the name as its authors spell it. */
+  public String title() {
+    return title;
+  }
+
+  /** Returns how the application creates its threads. */
+  public Kind kind() {
+    return kind;
+  }
+
+  /** Returns the part of the output that must equal that of the plain program. */
   public Output output() {
     return output;
   }
 
   /** Returns whether the application has an input of this size. */
   public boolean supports(Size size) {
-    return switch (this) {
-      case SUNFLOW, BBMAP, MALLET, WEKA -> true;
-      case TRIMMOMATIC, PMD, VINEFLOWER -> size == Size.SHORT;
-    };
+    return size == Size.SHORT || this != PMD && this != VINEFLOWER;
   }
 
   /** Returns the name that the command line and the report use. */

@@ -1,5 +1,7 @@
 package bench.applications;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+
 import java.io.IOException;
 import java.io.Writer;
 import java.nio.file.Files;
@@ -31,6 +33,30 @@ final class Inputs {
 
   private static final int TABLE_ROWS = 8000;
   private static final int TABLE_ATTRIBUTES = 20;
+
+  private static final String AMINO_ACIDS = "ACDEFGHIKLMNPQRSTVWY";
+  private static final int PROTEIN_LENGTH = 300;
+
+  private static final int VIDEO_WIDTH = 640;
+  private static final int VIDEO_HEIGHT = 360;
+  static final String VIDEO_SIZE = VIDEO_WIDTH + "x" + VIDEO_HEIGHT;
+
+  private static final String SCENE =
+      """
+      #version 3.7;
+      global_settings { assumed_gamma 1 }
+      camera { location <0, 6, -12> look_at <0, 1, 0> right x }
+      light_source { <-6, 12, -8> rgb 1 area_light 2 * x, 2 * z, 4, 4 }
+      plane { y, 0 pigment { hexagon rgb 0.9 rgb 0.6 rgb 0.3 } }
+      #for (Row, -3, 3)
+        #for (Column, -3, 3)
+          torus {
+            0.6, 0.2 rotate <20 * Row, 0, 20 * Column> translate <2 * Column, 1, 2 * Row>
+            pigment { agate } finish { reflection 0.3 }
+          }
+        #end
+      #end
+      """;
 
   private interface Generator {
     void write(Writer out, Random random) throws IOException;
@@ -80,10 +106,42 @@ final class Inputs {
     return file("table.arff", Inputs::writeTable);
   }
 
+  /** Returns text in which a few words are frequent and most are rare. */
+  Path prose(int mebibytes) throws IOException, InterruptedException {
+    return file(
+        "prose-" + mebibytes + ".txt", (out, random) -> writeProse(out, random, mebibytes << 20));
+  }
+
+  /** Returns proteins with a common ancestor, in the FASTA format. */
+  Path proteins(int count) throws IOException, InterruptedException {
+    return file("proteins-" + count + ".fa", (out, random) -> writeProteins(out, random, count));
+  }
+
+  /** Returns frames of a moving texture, as raw YUV 4:2:0. */
+  Path video(int frames) throws IOException, InterruptedException {
+    return file("video-" + frames + ".yuv", (out, random) -> writeVideo(out, random, frames));
+  }
+
+  /** Returns a square texture in the PPM format. */
+  Path photograph(int pixels) throws IOException, InterruptedException {
+    return file(
+        "photograph-" + pixels + ".ppm",
+        (out, random) -> {
+          out.write("P6 " + pixels + " " + pixels + " 255\n");
+          out.write(texture(random, 3 * pixels, pixels));
+        });
+  }
+
+  /** Returns a scene for POV-Ray. */
+  Path scene() throws IOException, InterruptedException {
+    return file("scene.pov", (out, random) -> out.write(SCENE));
+  }
+
+  /** Each character becomes one byte, so a generator can also write binary data. */
   private Path file(String name, Generator generator) throws IOException, InterruptedException {
     WorkDirectory.Producer producer =
         directory -> {
-          try (Writer out = Files.newBufferedWriter(directory.resolve(name))) {
+          try (Writer out = Files.newBufferedWriter(directory.resolve(name), ISO_8859_1)) {
             generator.write(out, new Random(1));
           }
         };
@@ -164,6 +222,51 @@ final class Inputs {
       double score = values[0] * values[1] + values[2] + random.nextGaussian() / 2;
       out.write(score > 0 ? "1\n" : "0\n");
     }
+  }
+
+  private static void writeProse(Writer out, Random random, int bytes) throws IOException {
+    List<String> words =
+        Stream.generate(() -> letters(random, "etaoinshrdlu", random.nextInt(2, 10)) + " ")
+            .limit(VOCABULARY)
+            .toList();
+    for (int left = bytes; left > 0; ) {
+      // This follows Zipf's law.
+      String word = words.get((int) Math.pow(VOCABULARY, random.nextDouble()) - 1);
+      out.write(word, 0, Math.min(word.length(), left));
+      left -= word.length();
+    }
+  }
+
+  private static void writeProteins(Writer out, Random random, int count) throws IOException {
+    String ancestor = letters(random, AMINO_ACIDS, PROTEIN_LENGTH);
+    for (int index = 0; index < count; index++) {
+      StringBuilder protein = new StringBuilder(ancestor);
+      for (int mutation = 0; mutation < PROTEIN_LENGTH / 4; mutation++) {
+        int position = random.nextInt(protein.length());
+        int insertedLength = mutation % 10 == 0 ? random.nextInt(3) : 1;
+        protein.replace(position, position + 1, letters(random, AMINO_ACIDS, insertedLength));
+      }
+      writeFasta(out, "protein" + index, protein.toString());
+    }
+  }
+
+  private static void writeVideo(Writer out, Random random, int frames) throws IOException {
+    int rowsPerFrame = VIDEO_HEIGHT * 3 / 2;
+    char[] texture = texture(random, VIDEO_WIDTH, rowsPerFrame + 2 * frames);
+    for (int frame = 0; frame < frames; frame++) {
+      // Each frame moves the picture up by a row, and left by three pixels.
+      out.write(texture, frame * (VIDEO_WIDTH + 3), VIDEO_WIDTH * rowsPerFrame);
+    }
+  }
+
+  /** Returns rows of bytes, each of which is close to those on its left and above it. */
+  private static char[] texture(Random random, int width, int height) {
+    char[] bytes = new char[width * height];
+    for (int i = 0; i < bytes.length; i++) {
+      int mean = i < width ? 128 : (bytes[i - 1] + bytes[i - width] + i % 2) / 2;
+      bytes[i] = (char) Math.max(0, Math.min(255, mean + random.nextInt(-8, 9)));
+    }
+    return bytes;
   }
 
   private static String letters(Random random, String alphabet, int length) {

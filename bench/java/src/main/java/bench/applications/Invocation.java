@@ -6,38 +6,69 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.stream.Collectors;
 
-/** The arguments that make {@code java} or {@code scifs java} run an application. */
+/** The command that runs an application, with or without SciFS. */
 public final class Invocation {
-  private final List<String> arguments = new ArrayList<>();
+  private final boolean isJava;
 
-  Invocation(List<Path> classPath, String mainClass, String... jvmOptions) {
-    // BBMap sizes its tables by the heap limit, whose default depends on the machine.
-    arguments.add("-Xmx3g");
-    arguments.add("-Djava.awt.headless=true");
-    arguments.addAll(List.of(jvmOptions));
-    arguments.add("-cp");
-    arguments.add(
-        classPath.stream().map(Path::toString).collect(Collectors.joining(File.pathSeparator)));
-    arguments.add(mainClass);
+  /** The arguments of {@code java}, or a native program and its arguments. */
+  private final List<String> words = new ArrayList<>();
+
+  private int exitCode;
+
+  private Invocation(boolean isJava) {
+    this.isJava = isJava;
   }
 
-  /** Appends arguments for the main class. */
+  static Invocation ofProgram(String program) {
+    return new Invocation(false).with(program);
+  }
+
+  static Invocation ofClass(List<Path> classPath, String mainClass, String... jvmOptions) {
+    String path =
+        classPath.stream().map(Path::toString).collect(Collectors.joining(File.pathSeparator));
+    // BBMap sizes its tables by the heap limit, whose default depends on the machine.
+    return new Invocation(true)
+        .with("-Xmx3g", "-Djava.awt.headless=true")
+        .with((Object[]) jvmOptions)
+        .with("-cp", path, mainClass);
+  }
+
+  /** Appends arguments. */
   Invocation with(Object... values) {
     for (Object value : values) {
-      arguments.add(value.toString());
+      words.add(value.toString());
     }
     return this;
   }
 
-  /** Returns the whole command line, which starts with {@code launcher}. */
-  public List<String> command(List<String> launcher) {
-    List<String> command = new ArrayList<>(launcher);
-    command.addAll(arguments);
-    return command;
+  Invocation exitingWith(int code) {
+    exitCode = code;
+    return this;
   }
 
-  /** Returns the command line for a plain JVM of the JDK that runs this process. */
+  /** Returns the exit code of a run that has succeeded. */
+  public int exitCode() {
+    return exitCode;
+  }
+
+  /** Returns the arguments of {@code scifs}, with options of its runtime. */
+  public List<String> scifsArguments(String... options) {
+    List<String> arguments = new ArrayList<>(List.of(isJava ? "java" : "spread"));
+    arguments.addAll(List.of(options));
+    if (!isJava) {
+      arguments.add("--");
+    }
+    arguments.addAll(words);
+    return arguments;
+  }
+
+  /** Returns the command line without SciFS. Java is the JDK that runs this process. */
   public List<String> plainCommand() {
-    return command(List.of(System.getProperty("java.home") + "/bin/java"));
+    List<String> command = new ArrayList<>();
+    if (isJava) {
+      command.add(System.getProperty("java.home") + "/bin/java");
+    }
+    command.addAll(words);
+    return command;
   }
 }

@@ -5,11 +5,12 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.PathMatcher;
-import java.util.ArrayList;
-import java.util.Collections;
+import java.util.Iterator;
 import java.util.List;
+import java.util.OptionalLong;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
+import java.util.zip.CRC32;
 
 /** Selects the part of an application's output that must be the same in every run. */
 public final class Output {
@@ -51,19 +52,22 @@ public final class Output {
     return new Output(glob, isCompared, Order.ANY);
   }
 
-  /** Returns the selected lines that a run has left in its directory. */
-  public List<String> read(Path directory) throws IOException {
-    List<String> lines = new ArrayList<>();
+  /** Returns a checksum of the selected lines that a run has left, or nothing if there are none. */
+  public OptionalLong checksum(Path directory) throws IOException {
+    long checksum = 0;
+    boolean isEmpty = true;
     for (Path file : matchingFiles(directory)) {
       // This charset accepts any bytes, so that corrupt output is reported as a difference.
       try (Stream<String> all = Files.lines(file, StandardCharsets.ISO_8859_1)) {
-        lines.addAll(all.filter(isCompared).toList());
+        for (Iterator<String> lines = all.filter(isCompared).iterator(); lines.hasNext(); ) {
+          CRC32 line = new CRC32();
+          line.update(lines.next().getBytes(StandardCharsets.ISO_8859_1));
+          checksum = (order == Order.ANY ? checksum : 31 * checksum + 1) + line.getValue();
+          isEmpty = false;
+        }
       }
     }
-    if (order == Order.ANY) {
-      Collections.sort(lines);
-    }
-    return lines;
+    return isEmpty ? OptionalLong.empty() : OptionalLong.of(checksum);
   }
 
   private List<Path> matchingFiles(Path directory) throws IOException {

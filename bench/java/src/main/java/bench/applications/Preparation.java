@@ -7,7 +7,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 
-/** Provides the jars and the input of each application, and chooses its arguments. */
+/** Provides the input of each application and the jars of those in Java, and chooses arguments. */
 public final class Preparation {
   private static final int THREADS = 2;
 
@@ -34,10 +34,21 @@ public final class Preparation {
   /** Creates whatever the work directory still lacks for a run, and returns how to start it. */
   public Invocation prepare(Application application, Size size)
       throws IOException, InterruptedException {
+    NativePrograms natives = new NativePrograms(work, size);
     return switch (application) {
+      case XZ -> natives.xz();
+      case ZSTD -> natives.zstd();
+      case PRIMESIEVE -> natives.primesieve();
+      case X264 -> natives.x264();
+      case POVRAY -> natives.povray();
+      case BWA -> natives.bwa();
+      case MUSCLE -> natives.muscle();
+      case XSBENCH -> natives.xsbench();
+      case LULESH -> natives.lulesh();
+      case GRAPHICSMAGICK -> natives.graphicsMagick();
       case SUNFLOW -> sunflow(size);
       case BBMAP -> bbmap(size);
-      case TRIMMOMATIC -> trimmomatic();
+      case TRIMMOMATIC -> trimmomatic(size);
       case MALLET -> mallet(size);
       case WEKA -> weka(size);
       case PMD -> pmd();
@@ -56,26 +67,26 @@ public final class Preparation {
             directory -> {
               System.err.println("  rendering the reference images takes several minutes");
               Files.createDirectory(directory.resolve("resources"));
-              Invocation render = new Invocation(jars, mainClass).with("-regen");
+              Invocation render = Invocation.ofClass(jars, mainClass).with("-regen");
               WorkDirectory.execute(directory, render.plainCommand());
             });
     List<Path> classPath = new ArrayList<>(List.of(images));
     classPath.addAll(jars);
     int resolution = size.choose(256, 512);
-    return new Invocation(classPath, mainClass).with("-bench", THREADS, resolution);
+    return Invocation.ofClass(classPath, mainClass).with("-bench", THREADS, resolution);
   }
 
   private Invocation bbmap(Size size) throws IOException, InterruptedException {
-    return new Invocation(downloads.debian("bbmap"), "align2.BBMap")
-        .with("ref=" + inputs.genome(), "in=" + inputs.reads(size.choose(15_000, 100_000)))
+    return Invocation.ofClass(downloads.debian("bbmap"), "align2.BBMap")
+        .with("ref=" + inputs.genome(), "in=" + inputs.reads(size.choose(15_000, 300_000)))
         .with("out=aligned.sam", "nodisk", "k=11", "threads=" + THREADS);
   }
 
-  private Invocation trimmomatic() throws IOException, InterruptedException {
+  private Invocation trimmomatic(Size size) throws IOException, InterruptedException {
     List<Path> jars = downloads.debian("trimmomatic", "libjbzip2-java");
-    return new Invocation(jars, "org.usadellab.trimmomatic.Trimmomatic")
+    return Invocation.ofClass(jars, "org.usadellab.trimmomatic.Trimmomatic")
         .with("SE", "-threads", THREADS, "-phred33")
-        .with(inputs.readsWithAdapters(300_000), "trimmed.fq")
+        .with(inputs.readsWithAdapters(size.choose(300_000, 4_000_000)), "trimmed.fq")
         .with("ILLUMINACLIP:" + inputs.adapter() + ":2:30:10", "SLIDINGWINDOW:4:20", "MINLEN:36");
   }
 
@@ -84,21 +95,22 @@ public final class Preparation {
     // The trainer reads only MALLET's binary format, so the text is converted first.
     String file = "corpus.mallet";
     Invocation convert =
-        new Invocation(jars, "cc.mallet.classify.tui.Csv2Vectors")
+        Invocation.ofClass(jars, "cc.mallet.classify.tui.Csv2Vectors")
             .with("--input", inputs.documents(), "--output", file, "--keep-sequence");
     Path corpus =
         work.cached(file, directory -> WorkDirectory.execute(directory, convert.plainCommand()));
-    return new Invocation(jars, "cc.mallet.topics.tui.TopicTrainer")
+    return Invocation.ofClass(jars, "cc.mallet.topics.tui.TopicTrainer")
         .with("--input", corpus.resolve(file), "--output-topic-keys", "topics.txt")
-        .with("--num-topics", 50, "--num-iterations", size.choose(60, 600))
+        .with("--num-topics", 50, "--num-iterations", size.choose(60, 1400))
         .with("--num-threads", THREADS, "--random-seed", 1);
   }
 
   private Invocation weka(Size size) throws IOException, InterruptedException {
     // Weka defines classes by reflection, and by default keeps files in the user's home directory.
     String[] jvmOptions = {"--add-opens=java.base/java.lang=ALL-UNNAMED", "-DWEKA_HOME=."};
-    int trees = size.choose(80, 600);
-    return new Invocation(downloads.maven(WEKA), "weka.classifiers.trees.RandomForest", jvmOptions)
+    int trees = size.choose(80, 1000);
+    return Invocation.ofClass(
+            downloads.maven(WEKA), "weka.classifiers.trees.RandomForest", jvmOptions)
         .with("-t", inputs.table(), "-I", trees, "-num-slots", THREADS, "-no-cv");
   }
 
@@ -107,7 +119,7 @@ public final class Preparation {
     List<String> extract =
         List.of(System.getProperty("java.home") + "/bin/jar", "xf", archive.toString());
     Path sources = work.cached("pmd-input", directory -> WorkDirectory.execute(directory, extract));
-    return new Invocation(downloads.maven(PMD), "net.sourceforge.pmd.PMD")
+    return Invocation.ofClass(downloads.maven(PMD), "net.sourceforge.pmd.PMD")
         .with("-d", sources.resolve("org/apache/commons/lang3/time"))
         .with("-R", "rulesets/java/quickstart.xml", "-f", "text")
         .with("-t", THREADS, "--no-cache", "--fail-on-violation", false);
@@ -115,7 +127,7 @@ public final class Preparation {
 
   private Invocation vineflower() throws IOException, InterruptedException {
     String mainClass = "org.jetbrains.java.decompiler.main.decompiler.ConsoleDecompiler";
-    return new Invocation(downloads.maven(VINEFLOWER), mainClass)
+    return Invocation.ofClass(downloads.maven(VINEFLOWER), mainClass)
         .with("--thread-count=" + THREADS, "--log-level=warn")
         .with(downloads.mavenJar(COMMONS_IO), "decompiled");
   }
