@@ -1,4 +1,4 @@
-//! `cargo xtask demo`: speeds up an OpenMP program with a second node, runs a Java program on two JVMs, and
+//! `cargo xtask demo`: speeds up xz with a second node, runs a Java program on two JVMs, and
 //! shares a linked list between three languages. After the build, its output fits 24 lines of 80 columns.
 
 mod cluster;
@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::setup::{self, Capability};
 use crate::{cargo, java, paths, root};
 use cluster::Cluster;
-use programs::Programs;
+use programs::{INPUT_MIB, Programs};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -21,9 +21,9 @@ pub(crate) struct Options {
     keep: bool,
 }
 
-/// Installs the packages, and builds the command, its libraries and the JVM adapter.
-fn build() -> Result<(), Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
+/// Installs the packages, and builds the command, its libraries, the JVM adapter and the examples.
+fn build() -> Result<Programs, Error> {
+    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Xz])?;
     if !root::is_root() {
         // sudo may ask for a password, and Cargo's output would hide the prompt.
         setup::ensure(&[Capability::Java])?;
@@ -31,9 +31,9 @@ fn build() -> Result<(), Error> {
     println!("Building scifs and the examples (a few minutes the first time) ...");
     thread::scope(|scope| {
         // A new machine downloads the JDK and Maven's plugins while the compiler runs.
-        let adapter = scope.spawn(java::build_adapter);
+        let others = scope.spawn(|| java::build_adapter().and_then(|()| programs::build()));
         cargo::build(&[&["--profile=demo", "--lib", "--bins"], &cargo::PRODUCTS[..]].concat())?;
-        adapter.join().expect("building the adapter does not panic")
+        others.join().expect("a build does not panic")
     })
 }
 
@@ -41,8 +41,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if File::options().read(true).write(true).open("/dev/fuse").is_err() {
         root::rerun("mount, because this user cannot open /dev/fuse")?;
     }
-    build()?;
-    let programs = programs::build()?;
+    let programs = build()?;
+    programs.write_input()?;
     let cluster = Cluster::up(3)?;
     println!("\nSciFS is running three nodes on this machine: n1, n2 and n3.");
 
@@ -63,20 +63,20 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
 
 fn show_speed_up(programs: &Programs, cluster: &Cluster) -> Result<(), Error> {
     let cpus = cpus::choose_two();
-    println!("\n1. An unmodified OpenMP program (examples/openmp/primes.c), one CPU per node:");
+    println!("\n1. This machine's own xz compresses {INPUT_MIB} MiB with a deep search, one CPU per node:");
     if cpus[0] == cpus[1] {
         println!("   Only one CPU is available here, so a second node cannot be faster.");
     }
     cluster.confine(1, cpus[0])?;
     cluster.confine(2, cpus[1])?;
-    let one = programs.primes(cluster, &cpus[..1])?;
-    println!("   on 1 node   {:5.1} s   {}", one.time.as_secs_f64(), one.output);
-    let two = programs.primes(cluster, &cpus)?;
-    println!("   on 2 nodes  {:5.1} s   {}", two.time.as_secs_f64(), two.output);
-    if one.output != two.output {
+    let one = programs.compress_plainly(cpus[0])?;
+    println!("   without SciFS  {:5.1} s   {} bytes", one.time.as_secs_f64(), one.compressed.len());
+    let two = programs.compress_on_nodes(cluster, &cpus)?;
+    println!("   on two nodes   {:5.1} s   {} bytes", two.time.as_secs_f64(), two.compressed.len());
+    if one.compressed != two.compressed {
         return Err(Error::Usage("the two results differ, which is a bug in SciFS".into()));
     }
-    println!("   The same result, {:.1} times as fast.", one.time.div_duration_f64(two.time));
+    println!("   The same bytes, {:.1} times as fast.", one.time.div_duration_f64(two.time));
     Ok(())
 }
 

@@ -13,7 +13,19 @@ use crate::{java, paths};
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// This takes several seconds on one CPU, so that the start of a job hardly matters.
-const PRIMES_LIMIT: &str = "7000000";
+pub(super) const INPUT_MIB: usize = 2;
+
+const INPUT: &str = "input";
+
+/// Each thread takes whole blocks, and one of the default size would hold all of the input. The demo's nodes
+/// are not optimized and move pages several times as slowly as usual, so a deep search adds work for each byte.
+const XZ_OPTIONS: [&str; 5] = [
+    "--threads=2",
+    "--block-size=128KiB",
+    "--lzma2=dict=128KiB,mf=hc3,nice=273,depth=1000",
+    "--keep",
+    "--force",
+];
 
 /// The length of the linked list.
 const NOTES: usize = 6;
@@ -24,10 +36,10 @@ pub(super) struct Programs {
     sources: PathBuf,
 }
 
-pub(super) struct TimedRun {
-    /// From the start of the first rank to the exit of the last.
+pub(super) struct Compression {
+    /// From the start of the first process to the exit of the last.
     pub(super) time: Duration,
-    pub(super) output: String,
+    pub(super) compressed: Vec<u8>,
 }
 
 pub(super) struct Rendering {
@@ -41,7 +53,6 @@ pub(super) fn build() -> Result<Programs, Error> {
     std::fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;
     let classes = java::compile("examples/java/Render.java", "demo")?;
     let programs = Programs { classes, dir, sources: paths::workspace().join("examples") };
-    programs.compile(Command::new("gcc").args(["-O2", "-fopenmp"]), "openmp/primes.c", "primes")?;
     programs.compile(Command::new("gcc").arg("-O2"), "ring.c", "ring-c")?;
     programs.compile(Command::new("rustc").args(["-O", "--edition", "2024"]), "ring.rs", "ring-rust")?;
     Ok(programs)
@@ -60,19 +71,44 @@ impl Programs {
         output_of(compiler.arg(self.source(source)).arg("-o").arg(self.program(program))).map(drop)
     }
 
-    /// Runs the OpenMP example with one rank on each of the CPUs.
-    pub(super) fn primes(&self, cluster: &Cluster, cpus: &[usize]) -> Result<TimedRun, Error> {
-        let mut ranks = Vec::new();
-        for (rank, cpu) in cpus.iter().enumerate() {
+    /// The input of xz is the executable that has just been built, cut or repeated to the right size.
+    pub(super) fn write_input(&self) -> Result<(), Error> {
+        let executable = read(&paths::demo().join("scifs"))?;
+        let bytes: Vec<u8> = executable.into_iter().cycle().take(INPUT_MIB << 20).collect();
+        let input = self.program(INPUT);
+        std::fs::write(&input, bytes).context(|| format!("write {}", input.display()))
+    }
+
+    pub(super) fn compress_plainly(&self, cpu: usize) -> Result<Compression, Error> {
+        self.compress(vec![confined_to(cpu)])
+    }
+
+    /// Runs xz with one rank on each of the CPUs.
+    pub(super) fn compress_on_nodes(&self, cluster: &Cluster, cpus: &[usize]) -> Result<Compression, Error> {
+        let mut launchers = Vec::new();
+        for (rank, &cpu) in cpus.iter().enumerate() {
             let scifs = cluster.rank("spread", rank, cpus.len());
-            let mut confined = Command::new("taskset");
-            confined.args(["--cpu-list", &cpu.to_string()]).arg(scifs.get_program()).args(scifs.get_args());
-            confined.arg("--").arg(self.program("primes")).arg(PRIMES_LIMIT);
-            ranks.push(confined);
+            let mut launcher = confined_to(cpu);
+            launcher.arg(scifs.get_program()).args(scifs.get_args()).arg("--");
+            launchers.push(launcher);
+        }
+        self.compress(launchers)
+    }
+
+    /// Appends the command of xz to each launcher, and runs them together.
+    fn compress(&self, mut launchers: Vec<Command>) -> Result<Compression, Error> {
+        let input = self.program(INPUT);
+        for launcher in &mut launchers {
+            launcher.arg("xz").args(XZ_OPTIONS).arg(&input);
         }
         let started = Instant::now();
-        let output = run_together(ranks)?.concat().trim_end().to_owned();
-        Ok(TimedRun { time: started.elapsed(), output })
+        run_together(launchers)?;
+        let time = started.elapsed();
+        let output = input.with_extension("xz");
+        let compressed = read(&output)?;
+        // The next run must not pass with this one's result.
+        std::fs::remove_file(&output).context(|| format!("remove {}", output.display()))?;
+        Ok(Compression { time, compressed })
     }
 
     /// Runs the Java example on two nodes, and under plain `java`.
@@ -88,7 +124,6 @@ impl Programs {
             render(cluster.rank("java", 1, 2), &image),
             render(Command::new("java"), &reference),
         ])?;
-        let read = |path: &Path| std::fs::read(path).context(|| format!("read {}", path.display()));
         let equals_plain_java = read(&image)? == read(&reference)?;
         Ok(Rendering { output: outputs[0].clone(), image, equals_plain_java })
     }
@@ -116,6 +151,17 @@ impl Programs {
         }
         Ok(notes)
     }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(path).context(|| format!("read {}", path.display()))
+}
+
+/// Prepares `taskset`, to which the caller adds a program.
+fn confined_to(cpu: usize) -> Command {
+    let mut taskset = Command::new("taskset");
+    taskset.args(["--cpu-list", &cpu.to_string()]);
+    taskset
 }
 
 /// Runs programs at the same time, and returns the output of each. That must fit into a pipe.
