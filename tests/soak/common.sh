@@ -9,6 +9,7 @@ set -Eeuo pipefail
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: status $? from: $BASH_COMMAND" >&2' ERR
 export LC_ALL=C
 
+workload=$(basename "$0" .sh)
 scifs=$1
 round=$2
 mounts=("${@:3}")
@@ -20,7 +21,7 @@ echo "round $round starts on ${mounts[0]} at $(date --utc +%T)"
 job() {
     local runtime=$1 size=$2 rank pid pids=()
     for ((rank = 0; rank < size; rank++)); do
-        "$scifs" "$runtime" --mount "${mounts[rank]}" --job soak --rank "$rank" --size "$size" "${@:3}" &
+        "$scifs" "$runtime" --mount "${mounts[rank]}" --job "$workload" --rank "$rank" --size "$size" "${@:3}" &
         pids+=($!)
     done
     # Waiting for the others after a failure lets their messages, which often name the cause, reach the log.

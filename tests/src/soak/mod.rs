@@ -97,7 +97,7 @@ fn start_cluster(options: &Options) -> Result<Cluster> {
 }
 
 struct Soak {
-    workloads: [Workload; 4],
+    workloads: [Workload; 5],
     cluster: Cluster,
     abort: Abort,
     progress: ProgressBar,

@@ -28,8 +28,12 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn all() -> [Self; 4] {
-        ["java", "openmp", "postgres", "files"].map(|name| Self { name, rounds_passed: 0, round: None })
+    pub(super) fn all() -> [Self; 5] {
+        ["java", "openmp", "threads", "postgres", "files"].map(|name| Self {
+            name,
+            rounds_passed: 0,
+            round: None,
+        })
     }
 
     pub(super) fn is_idle(&self) -> bool {
