@@ -4,12 +4,12 @@
 # It needs root. Its mounts and processes are in private namespaces, so they end with it.
 set -eu
 if [ $$ != 1 ]; then
-    root=$(mktemp -d)
-    trap 'rmdir "$root"' EXIT
-    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$root"
+    work=$(mktemp -d)
+    trap 'rmdir "$work"' EXIT
+    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$work"
     exit
 fi
-packages=$1 root=$2
+packages=$1 root=$2/first second_root=$2/second
 
 # Every package has a checksum, and it is correct.
 (cd "$packages" && sha256sum --check --strict SHA256SUMS)
@@ -17,7 +17,10 @@ test "$(awk '{ print $2 }' "$packages/SHA256SUMS" | sort)" = "$(cd "$packages" &
 
 suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
 mirror=$(apt-get indextargets --format '$(REPO_URI)' "Codename: $suite" 'Component: main' | head -n 1)
+mount -t tmpfs -o mode=755 none "$2"
+mkdir "$root" "$second_root"
 mount -t tmpfs -o mode=755 none "$root"
+mount -t tmpfs -o mode=755 none "$second_root"
 mmdebstrap --quiet --mode=root --variant=apt "$suite" "$root" "deb ${mirror:?run apt-get update} $suite main"
 mount -t proc proc "$root/proc"
 # fusermount3 needs this link, which systemd would create at boot.
@@ -89,5 +92,22 @@ test ! -e /usr/lib/scifs
 useradd --create-home ordinary
 chmod a+r Primes.class *.c *.tar.gz tarball.sh
 runuser -u ordinary -- sh -x tarball.sh /tmp
+
+# This policy keeps sshd from starting in the network of this machine.
+printf "#!/bin/sh\nexit 101\n" > /usr/sbin/policy-rc.d
+chmod +x /usr/sbin/policy-rc.d
+install openssh-client openssh-server python3-venv xz-utils
+cd /home/ordinary
+rm -rf ./* .cache
+runuser -u ordinary -- mkdir .ssh
+runuser -u ordinary -- ssh-keygen -q -t ed25519 -N "" -f .ssh/id_ed25519
+cp .ssh/id_ed25519.pub .ssh/authorized_keys
 '
+
+# The second machine is a copy of the first, without the packages and the programs.
+cp --archive --one-file-system "$root/." "$second_root"
+find "$second_root/tmp" -mindepth 1 -delete
+mount -t proc proc "$second_root/proc"
+tests=$(dirname "$0")
+"$tests/hosts/hosts.sh" --share-files --share-pids "$tests/package-hosts.sh" "$root" "$second_root"
 echo "1 passed, 0 failed"

@@ -24,6 +24,7 @@ pub(super) fn containers(runner: &Runner) -> Result<(), Error> {
 }
 
 pub(super) fn package(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Hosts])?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     match runner.scale {
         // Packaging the build of the tests saves compiling everything again with other features.
