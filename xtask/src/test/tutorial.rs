@@ -60,8 +60,10 @@ impl<'a> Tutorial<'a> {
     fn shell(&self, prefix: &Path, scratch: &Path) -> Result<Command, Error> {
         let dir = scratch.join("work");
         fs::create_dir(&dir).context(|| format!("create {}", dir.display()))?;
-        std::os::unix::fs::symlink(paths::workspace().join("examples"), dir.join("examples"))
-            .context(|| "link the examples".into())?;
+        for sources in ["bench", "examples"] {
+            std::os::unix::fs::symlink(paths::workspace().join(sources), dir.join(sources))
+                .context(|| format!("link {sources}"))?;
+        }
         let mut script = include_str!("tutorial.bash").to_owned();
         for Step { block, commands, .. } in &self.steps {
             script.push_str(&format!("exec >\"$tutorial_dir/../{}\"\n{}\n", block.line, commands.join("\n")));
