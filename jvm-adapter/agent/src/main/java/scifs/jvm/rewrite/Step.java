@@ -138,6 +138,10 @@ final class Step {
       return opcode != INVOKESPECIAL || call.name.equals("<init>");
     }
     if (instruction instanceof FieldInsnNode access) {
+      if (access.name.equals(Names.OVERFLOW_NOTE)) {
+        // There may be no room for a call.
+        return false;
+      }
       // Only an initializer may assign a final field. The others have accessors.
       return opcode == GETFIELD || opcode == GETSTATIC || !access.owner.equals(owner.name);
     }

@@ -3,8 +3,11 @@ package scifs.jvm.rewrite;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.util.Arrays;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.MethodNode;
 
 /** A method that the barriers make too large is split, and computes what it did before. */
 @ExtendWith(FakeRuntime.class)
@@ -81,6 +84,18 @@ class OutlinerTest {
             """
                 .formatted(body, body));
     assertEquals(6000, sandbox.call("run", new int[] {1}));
+  }
+
+  @Test
+  void anOverflowIsNotedWithoutACall() {
+    String source = "class Main { static void run(int[] a) { try { %s } finally { a[0] = 0; } } }";
+    Program program = Program.compile(source.formatted("a[0] += a[1];".repeat(7000)));
+    for (MethodNode method : program.rewritten("Main").methods) {
+      boolean hasNote =
+          Arrays.stream(method.instructions.toArray())
+              .anyMatch(it -> it instanceof FieldInsnNode f && f.name.equals(Names.OVERFLOW_NOTE));
+      assertEquals(method.name.equals("run"), hasNote, method.name);
+    }
   }
 
   @Test
