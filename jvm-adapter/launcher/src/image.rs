@@ -8,7 +8,7 @@ use std::env;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,56 +31,78 @@ pub(crate) struct Image {
     _users: File,
 }
 
+impl Image {
+    fn open(dir: &Path) -> io::Result<Self> {
+        let users = open_users(dir)?;
+        users.lock_shared()?;
+        // A build may have removed the image before this got the lock.
+        if fs::metadata(dir.join(USERS))?.ino() != users.metadata()?.ino() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(Self { dir: dir.into(), _users: users })
+    }
+}
+
+/// On NFS, a shared lock needs read access, and an exclusive one needs write access.
+fn open_users(image: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(image.join(USERS))
+}
+
 /// Returns the image, after building it if necessary.
 pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<Image, JavaError> {
     let modules = jdk.home.join("lib/modules");
     let modules = modules.metadata().context("look up", &modules)?;
     let version = hash((modules.len(), modules.modified().ok(), fs::read(jar).context("read", jar)?));
-    find_or_build(&cache_dir()?, &hash(&jdk.home), &version, |dir| {
-        let message =
-            format!("scifs: instrumenting the class library of {} (first run only)", jdk.home.display());
-        let spinner = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
-        spinner.enable_steady_tick(Duration::from_millis(200));
-        build(jdk, jar, dir)
-    })
+    let cache = cache_dir()?;
+    let prefix = hash(&jdk.home);
+    if let Ok(image) = Image::open(&cache.join(format!("{prefix}-{version}"))) {
+        return Ok(image);
+    }
+    let message =
+        format!("scifs: instrumenting the class library of {} (first run only)", jdk.home.display());
+    let spinner = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
+    spinner.enable_steady_tick(Duration::from_millis(200));
+    add(&cache, &prefix, &version, |dir| build(jdk, jar, dir))
 }
 
-fn find_or_build(
+/// Builds an image, unless another process does so first.
+fn add(
     cache: &Path,
     prefix: &str,
     version: &str,
     build: impl FnOnce(&Path) -> Result<(), JavaError>,
 ) -> Result<Image, JavaError> {
-    // This lock also keeps others from removing the image before it has a user.
     let lock = cache.join(format!("{prefix}.lock"));
-    let _lock = open_lock(&lock).and_then(|file| file.lock().map(|()| file)).context("lock", &lock)?;
+    let _lock = File::create(&lock).and_then(|file| file.lock().map(|()| file)).context("lock", &lock)?;
     let dir = cache.join(format!("{prefix}-{version}"));
-    if !dir.exists() {
-        remove_unused(cache, prefix)?;
-        let new = cache.join(format!("{prefix}-new"));
-        fs::DirBuilder::new().mode(0o700).create(&new).context("create", &new)?;
-        build(&new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
-        fs::rename(&new, &dir).context("create", &dir)?;
+    if let Ok(image) = Image::open(&dir) {
+        return Ok(image);
     }
-    let path = dir.join(USERS);
-    let users = open_lock(&path).and_then(|file| file.lock_shared().map(|()| file)).context("lock", &path)?;
-    Ok(Image { dir, _users: users })
-}
-
-/// On NFS, a shared lock needs read access, and an exclusive one needs write access.
-fn open_lock(path: &Path) -> io::Result<File> {
-    File::options().read(true).write(true).create(true).truncate(false).open(path)
-}
-
-fn remove_unused(cache: &Path, prefix: &str) -> Result<(), JavaError> {
     for entry in fs::read_dir(cache).context("read", cache)?.flatten() {
-        let is_of_jdk = entry.file_name().to_string_lossy().starts_with(&format!("{prefix}-"));
-        if is_of_jdk && open_lock(&entry.path().join(USERS)).is_ok_and(|users| users.try_lock().is_ok()) {
+        if entry.file_name().to_string_lossy().starts_with(&format!("{prefix}-")) {
             // An obsolete image that remains only wastes space.
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = remove_if_unused(&entry.path());
         }
     }
-    Ok(())
+    let new = cache.join(format!("{prefix}-new"));
+    fs::DirBuilder::new().mode(0o700).create(&new).context("create", &new)?;
+    File::create(new.join(USERS)).context("write", &new)?;
+    build(&new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+    fs::rename(&new, &dir).context("create", &dir)?;
+    Ok(Image::open(&dir).context("open", &dir)?)
+}
+
+/// The file of the users goes first, so that no job can open what an interrupted removal has left.
+fn remove_if_unused(image: &Path) -> io::Result<()> {
+    match open_users(image) {
+        Ok(users) => {
+            users.try_lock()?;
+            fs::remove_file(image.join(USERS))?;
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    fs::remove_dir_all(image)
 }
 
 fn hash(value: impl Hash) -> String {
@@ -129,14 +151,25 @@ mod tests {
     #[test]
     fn a_new_image_replaces_only_those_that_no_job_uses() {
         let cache = tempfile::tempdir().unwrap();
-        let obtain = |version| find_or_build(cache.path(), "jdk", version, |_| Ok(())).unwrap();
+        let obtain = |version| add(cache.path(), "jdk", version, |_| Ok(())).unwrap();
         let unused = obtain("1").dir;
         let used = obtain("2");
         assert!(!unused.exists());
         let newest = obtain("3");
         assert!(used.dir.exists() && newest.dir.exists());
-        let found = find_or_build(cache.path(), "jdk", "2", |_| panic!("the image exists")).unwrap();
+        let found = add(cache.path(), "jdk", "2", |_| panic!("the image exists")).unwrap();
         assert_eq!(found.dir, used.dir);
+    }
+
+    #[test]
+    fn an_image_whose_removal_was_interrupted_is_built_again() {
+        let cache = tempfile::tempdir().unwrap();
+        let dir = add(cache.path(), "jdk", "1", |_| Ok(())).unwrap().dir;
+        fs::remove_file(dir.join(USERS)).unwrap();
+        assert!(Image::open(&dir).is_err());
+        let image =
+            add(cache.path(), "jdk", "1", |new| Ok(fs::write(new.join("built"), "").context("write", new)?));
+        assert!(image.unwrap().dir.join("built").exists());
     }
 
     #[test]
