@@ -22,16 +22,18 @@ run_jobs() {
     rm -rf "${roots[1]}/home/ordinary/.cache"
     as_user "$1"'
         scifs doctor --hosts bob
-        test "$(scifs spread --hosts bob -- nproc)" = $((2 * $(nproc)))
+        scifs spread --hosts bob -- nproc > output
+        grep -x $((2 * $(nproc))) output
         scifs spread --hosts bob --distribute remote -- xz -T2 -c /tmp/primes.c > primes.c.xz
         xz -dc primes.c.xz | cmp /tmp/primes.c -
-        test "$(scifs java --hosts bob -cp /tmp Primes)" = "148933 primes, found by 2 JVMs"'
+        scifs java --hosts bob -cp /tmp Primes > output
+        grep -x "148933 primes, found by 2 JVMs" output'
 }
 
 for host in 0 1; do
     on --root $host mount --rbind /sys "${roots[host]}/sys"
 done
-as_root 1 'mkdir -p /run/sshd; /usr/sbin/sshd'
+as_root 1 'mkdir -p /run/sshd; /usr/sbin/sshd -o "SetEnv SCIFS_VIOLATION_LOG=/run/violations"'
 as_root 0 'echo 10.77.0.2 bob >> /etc/hosts'
 # sshd detaches before it listens.
 as_user '

@@ -34,7 +34,7 @@ javac --release 17 -d "$root/tmp" "$examples/readme/Primes.java"
 # The nodes cannot reach the suite's log of protocol violations, so they get one that this script checks.
 violations=/run/violations
 install -m 666 /dev/null "$root$violations"
-trap 'if grep . "$root$violations"; then exit 1; fi' EXIT
+trap 'if cat "$2"/*$violations | grep .; then exit 1; fi' EXIT
 
 chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive \
     SCIFS_VIOLATION_LOG=$violations sh -eux -c '
