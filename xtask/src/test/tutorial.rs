@@ -165,8 +165,7 @@ mod tests {
 
     #[test]
     fn the_blocks_of_a_page_share_one_shell() {
-        let page =
-            "```console\n$ a=1\n```\n```sh\n$ false\n```\n```console\n$ echo $a \\\n  *\n1 examples\n```";
+        let page = "```console\n$ a=1\n```\n```sh\n$ false\n```\n```console\n$ echo $a \\\n  *\n1 bench examples\n```";
         assert_eq!(failures(page), "");
     }
 
