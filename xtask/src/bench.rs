@@ -190,6 +190,7 @@ fn release_scifs() -> PathBuf {
 }
 
 pub(crate) fn build_jar() -> Result<(), Error> {
+    setup::ensure(&[Capability::Java])?;
     java::package("bench/java/pom.xml", &[])
 }
 

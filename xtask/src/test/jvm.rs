@@ -74,7 +74,7 @@ pub(super) fn programs(runner: &Runner) -> Result<(), Error> {
 
 /// The benchmark is written in Java, whatever the language of its applications.
 pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
-    setup::ensure(&[Capability::Hosts, Capability::Spread])?;
+    setup::ensure(&[Capability::Fuse, Capability::Hosts, Capability::Spread])?;
     bench::build_jar()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let chart = out.path().join("chart.svg");

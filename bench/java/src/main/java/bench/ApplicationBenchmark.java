@@ -63,7 +63,8 @@ final class ApplicationBenchmark {
     this.options = options;
     this.report = report;
     this.size = size;
-    this.speedUps = options.chart() == null ? null : new SpeedUps(options.chart(), options.link());
+    this.speedUps =
+        options.chart() == null ? null : new SpeedUps(options.chart(), options.link(), size);
     this.work = new WorkDirectory(options.work());
     this.adaptedModes =
         size == Size.SHORT && !options.speedUp()
@@ -108,29 +109,26 @@ final class ApplicationBenchmark {
     try {
       Invocation invocation = new Preparation(work).prepare(application, size);
       Path directory = work.runs(application.label() + "-" + lowerCase(size));
+      if (speedUps != null) {
+        // If a run fails, the times of an earlier one must not pass for its result.
+        speedUps.remove(application);
+      }
       Series series = new Series(title, invocation, application.output(), directory);
       Map<Mode, Row> rows = series.run();
       rows.values().forEach(report::add);
-      updateChart(application, series.times());
+      Optional<Times> times = series.times();
+      if (speedUps != null && times.isPresent()) {
+        speedUps.put(application, times.get());
+      }
       return rows;
     } catch (NotInstalled missing) {
-      report.addFailure(new Failure(title, "it is not installed; " + missing.getMessage()));
+      report.addNote(
+          "%s: NOT MEASURED, because it is not installed; %s", title, missing.getMessage());
       return Map.of();
     } catch (IOException error) {
       System.err.println("  " + title + ": " + error);
       report.addFailure(new Failure(title, error.toString()));
       return Map.of();
-    }
-  }
-
-  private void updateChart(Application application, Optional<Times> times) throws IOException {
-    if (speedUps == null) {
-      return;
-    }
-    if (times.isPresent()) {
-      speedUps.put(application, times.get());
-    } else {
-      speedUps.remove(application);
     }
   }
 
@@ -270,10 +268,8 @@ final class ApplicationBenchmark {
             .redirectOutput(directory.resolve(Output.STDOUT).toFile())
             .redirectError(directory.resolve(Output.STDERR).toFile());
     builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
-    if (!options.speedUp()) {
-      // Chatty threads would return to rank 0 and use all CPUs there, which hides their cost.
-      builder.environment().put("SCIFS_JVM_LEARN", "0");
-    }
+    // Chatty threads would stay on rank 0 after the first round, which hides their cost.
+    builder.environment().put("SCIFS_JVM_LEARN", "0");
     long start = System.nanoTime();
     Process process = builder.start();
     process.getOutputStream().close();

@@ -1,6 +1,7 @@
 package bench;
 
 import bench.applications.Application;
+import bench.applications.Size;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -34,11 +35,12 @@ final class SpeedUps {
   private final Map<Application, Times> rows = new EnumMap<>(Application.class);
 
   /** Reads the table of an earlier run, if there is one. The chart's name must end in ".svg". */
-  SpeedUps(Path chart, String link) throws IOException {
+  SpeedUps(Path chart, String link, Size size) throws IOException {
     this.chart = chart;
     this.table = Path.of(chart.toString().replaceFirst("\\.svg$", ".tsv"));
     this.link = link;
-    this.header = "application\tone CPU (s)\ttwo CPUs (s)\ttwo nodes, " + link + " (s)";
+    String runs = size.name().toLowerCase(Locale.ROOT) + " runs";
+    this.header = runs + "\tone CPU (s)\ttwo CPUs (s)\ttwo nodes, " + link + " (s)";
     if (Files.exists(table)) {
       read();
     }
@@ -47,7 +49,7 @@ final class SpeedUps {
   private void read() throws IOException {
     List<String> lines = Files.readAllLines(table);
     if (lines.indexOf(header) != 0) {
-      throw new IOException(table + " has no times of the link " + link + "; name another chart");
+      throw new IOException(table + " is of another link or size; name another chart");
     }
     for (String line : lines.subList(1, lines.size())) {
       String[] cells = line.split("\t");
@@ -70,7 +72,7 @@ final class SpeedUps {
     save();
   }
 
-  /** Drops the row of an application that has failed, which would otherwise look current. */
+  /** Drops an application's row, if it has one. */
   void remove(Application application) throws IOException {
     if (rows.remove(application) != null) {
       save();
