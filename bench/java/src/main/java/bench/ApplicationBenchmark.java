@@ -20,7 +20,6 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.OptionalLong;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 
@@ -151,7 +150,7 @@ final class ApplicationBenchmark {
     private final Map<Mode, List<Double>> seconds = new EnumMap<>(Mode.class);
 
     /** The checksum of the first run, which is without SciFS. It is empty until then. */
-    private OptionalLong expected = OptionalLong.empty();
+    private Optional<String> expected = Optional.empty();
 
     Series(String title, Invocation invocation, Output output, Path directory) {
       this.title = title;
@@ -240,7 +239,7 @@ final class ApplicationBenchmark {
     }
 
     private void check(Path run) throws IOException, FailedRun {
-      OptionalLong checksum = output.checksum(run);
+      Optional<String> checksum = output.checksum(run);
       // Some applications exit with 0 after an error, and two empty results would be equal.
       if (checksum.isEmpty()) {
         throw new FailedRun("the expected output is missing");

@@ -5,12 +5,14 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.PathMatcher;
+import java.security.MessageDigest;
+import java.security.NoSuchAlgorithmException;
+import java.util.HexFormat;
 import java.util.Iterator;
 import java.util.List;
-import java.util.OptionalLong;
+import java.util.Optional;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
-import java.util.zip.CRC32;
 
 /** Selects the part of an application's output that must be the same in every run. */
 public final class Output {
@@ -52,22 +54,33 @@ public final class Output {
     return new Output(glob, isCompared, Order.ANY);
   }
 
-  /** Returns a checksum of the selected lines that a run has left, or nothing if there are none. */
-  public OptionalLong checksum(Path directory) throws IOException {
-    long checksum = 0;
+  /**
+   * Returns the SHA-256 of the selected lines that a run has left, or nothing if there are none.
+   * The lines themselves can take gigabytes.
+   */
+  public Optional<String> checksum(Path directory) throws IOException {
+    MessageDigest digest = sha256();
     boolean isEmpty = true;
     for (Path file : matchingFiles(directory)) {
       // This charset accepts any bytes, so that corrupt output is reported as a difference.
       try (Stream<String> all = Files.lines(file, StandardCharsets.ISO_8859_1)) {
-        for (Iterator<String> lines = all.filter(isCompared).iterator(); lines.hasNext(); ) {
-          CRC32 line = new CRC32();
-          line.update(lines.next().getBytes(StandardCharsets.ISO_8859_1));
-          checksum = (order == Order.ANY ? checksum : 31 * checksum + 1) + line.getValue();
+        Stream<String> selected = all.filter(isCompared);
+        Iterator<String> lines = (order == Order.ANY ? selected.sorted() : selected).iterator();
+        while (lines.hasNext()) {
+          digest.update((lines.next() + "\n").getBytes(StandardCharsets.ISO_8859_1));
           isEmpty = false;
         }
       }
     }
-    return isEmpty ? OptionalLong.empty() : OptionalLong.of(checksum);
+    return isEmpty ? Optional.empty() : Optional.of(HexFormat.of().formatHex(digest.digest()));
+  }
+
+  private static MessageDigest sha256() {
+    try {
+      return MessageDigest.getInstance("SHA-256");
+    } catch (NoSuchAlgorithmException e) {
+      throw new AssertionError("every JDK has SHA-256", e);
+    }
   }
 
   private List<Path> matchingFiles(Path directory) throws IOException {
