@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use crate::error::{Context, Error, output_of};
+use crate::install::read;
 use crate::{java, paths};
 
 /// The time limit of one example, generous enough for a busy machine.
@@ -151,10 +152,6 @@ impl Programs {
         }
         Ok(notes)
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).context(|| format!("read {}", path.display()))
 }
 
 /// Prepares `taskset`, to which the caller adds a program.
