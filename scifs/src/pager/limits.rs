@@ -242,6 +242,9 @@ pub(super) const SLOW_EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long after the deletion of a file the other members may still report its memory as used.
+pub(super) const FREED_MEMORY_DELAY: Duration = Duration::from_secs(2);
+
 /// How long a write waits while evictions are in progress, which can be slow on a busy machine. The homes may
 /// be full too, so this is also how long a write to a full cluster takes to fail.
 pub(super) const WRITE_PARK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -123,6 +123,11 @@ impl Observer for NamespaceObserver {
                 }
                 return EventStatus::Done;
             }
+            // A write that follows the unlink must know of this, however long the queue is.
+            Event::Orphaned { inode } => {
+                self.files.deletions().on_orphaned(inode);
+                EventStatus::Done
+            }
             Event::Grown { .. } | Event::LayoutChanged { .. } | Event::ReplicasWanted { .. } => {
                 EventStatus::Deferred
             }
@@ -274,6 +279,7 @@ impl EventLoop {
     fn delete(&self, services: &Services, inode: Inode) {
         self.state.orphans.forget_released(inode);
         services.pager.delete_file(inode);
+        self.state.files.deletions().on_discarded(inode);
         // Releasing the local claims uses their lock table, so it comes first.
         self.frontend.on_deleted(services, inode);
         if let Ok(locks) = services.locks() {
@@ -312,8 +318,10 @@ impl EventLoop {
             services.replicator.on_cut_ended(file.inode);
         }
         services.replicator.unkeep_removed();
+        let orphans = services.namespace.orphans();
+        self.state.files.deletions().reset(&orphans);
         // Every member must release an orphan, even one that it has never seen.
-        for inode in services.namespace.orphans() {
+        for inode in orphans {
             self.state.orphans.insert(inode);
         }
     }

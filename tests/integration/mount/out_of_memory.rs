@@ -239,6 +239,23 @@ fn writes_to_a_full_cluster_fail_with_enospc_until_a_file_is_deleted() {
     check_intact_and_recovers(&cluster, processes, filled);
 }
 
+/// A deleted file keeps its memory for about a second, and two of these do not fit.
+#[test]
+fn deleting_a_file_makes_room_for_the_next_at_once() {
+    for nodes in [1, 2] {
+        let cluster = Cluster::with_options(nodes, OPTIONS);
+        let pages = nodes * NODE_PAGES * 5 / 8;
+        let mut writer = cluster.spawn(0);
+        for seed in 1..4 {
+            writer.open("file");
+            set_size(&mut writer, "file", pages);
+            assert_eq!(writer.try_run(&format!("fill file 0 {pages} {seed}")), value(pages), "{nodes} nodes");
+            writer.run("close file");
+            std::fs::remove_file(cluster.path(nodes - 1, "file")).unwrap();
+        }
+    }
+}
+
 /// Punching a hole must not allocate memory.
 #[test]
 fn holes_can_be_punched_in_a_full_cluster() {

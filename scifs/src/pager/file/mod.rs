@@ -4,6 +4,7 @@
 //! that they guard, `consistency`, `doubts`, `kernel`, `readahead`, `rival` and `fence`.
 
 mod consistency;
+mod deletions;
 mod doubts;
 mod fence;
 mod frames;

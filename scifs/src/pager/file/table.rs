@@ -10,6 +10,7 @@ use rustc_hash::FxHashSet;
 use rustix::process::{Resource, getrlimit};
 use scios::memory::Memory;
 
+use super::deletions::Deletions;
 use super::state::File;
 use crate::pager::error::PagerError;
 use crate::pager::limits::{DELETED_FILES_MAX, DESCRIPTOR_RESERVE, IDLE_MEMFDS_MAX};
@@ -26,6 +27,7 @@ pub struct FileTable {
     is_client: bool,
     stripes: [Stripe; STRIPES],
     deleted: RwLock<RecentlyDeleted>,
+    deletions: Deletions,
     /// The highest inode of a truncated file that was removed as disposable.
     forgotten_layout_max: AtomicU64,
 }
@@ -49,6 +51,7 @@ impl FileTable {
             is_client,
             stripes,
             deleted: RwLock::default(),
+            deletions: Deletions::default(),
             forgotten_layout_max: AtomicU64::new(0),
         })
     }
@@ -60,6 +63,10 @@ impl FileTable {
 
     pub fn memory(&self) -> &Arc<Memory> {
         &self.memory
+    }
+
+    pub fn deletions(&self) -> &Deletions {
+        &self.deletions
     }
 
     pub fn get(&self, inode: u64) -> Option<Arc<File>> {

@@ -30,6 +30,8 @@ const PEER_PASS_IDLE_FACTOR: u32 = 4;
 /// The outcome of a reclaim pass, which determines how long parked writes keep waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
+    /// A deleted file may be about to return its memory.
+    Deleting,
     /// Memory was freed or evictions are in flight.
     Evicting,
     /// Nothing is being evicted, but other members have free memory.
@@ -69,6 +71,7 @@ impl Parked {
             // A write must not fail before its page is known to be a hole.
             _ if self.may_exist => READ_PARK_TIMEOUT,
             (Mode::Read, _) => READ_PARK_TIMEOUT,
+            (Mode::Write, Progress::Deleting) => WRITE_TOTAL_TIMEOUT,
             (Mode::Write, Progress::Evicting) => WRITE_PARK_TIMEOUT,
             (Mode::Write, Progress::PeersHaveRoom) => WRITE_STALL_TIMEOUT,
             (Mode::Write, Progress::None) => Duration::ZERO,

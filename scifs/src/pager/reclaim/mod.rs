@@ -141,7 +141,9 @@ impl Reclaimer {
         if waiters.peers {
             self.queue.end_peer_pass(start.elapsed(), progressed);
         }
-        let progress = if progressed {
+        let progress = if self.files.deletions().may_free_memory() {
+            Progress::Deleting
+        } else if progressed {
             Progress::Evicting
         } else if self.shards.local_member().is_some_and(|me| self.free.others_have_room(me.0)) {
             Progress::PeersHaveRoom
