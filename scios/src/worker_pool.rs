@@ -187,7 +187,7 @@ impl WorkerPool {
             if !workers.is_prestarted {
                 return Err(error.into());
             }
-            tracing::debug!(pool = pool.name, %error, "failed to start another thread");
+            tracing::warn!(pool = pool.name, %error, "a job must wait for a thread; raise ulimit -u");
         }
         pool.unfinished.fetch_add(1, Ordering::AcqRel);
         pool.queue.push(Box::new(job));

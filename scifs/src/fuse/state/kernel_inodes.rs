@@ -196,9 +196,20 @@ impl KernelInodes {
                 return Err(Stuck::Unreachable);
             }
             if started.elapsed() > timeout && !self.has_reached(node, goal) {
+                if timeout >= self.timeout() {
+                    self.log_record(node);
+                }
                 return Err(Stuck::TimedOut);
             }
         }
+    }
+
+    /// Logs what a report of a request that has timed out needs: the running calls and what they have proven.
+    fn log_record(&self, node: INodeNo) {
+        self.with_current(node, |record, attr| {
+            let (belief, current) = (&record.belief, Values::of(&attr));
+            tracing::warn!(node = node.0, ?belief, ?current, record.failures, "an inode is stuck");
+        });
     }
 
     fn timeout(&self) -> Duration {
