@@ -16,8 +16,8 @@ public enum Application {
   PRIMESIEVE("primesieve", THREADS, Output.files(Output.STDOUT)),
   /** A video encoder. */
   X264("x264", THREADS, Output.files(Output.STDOUT)),
-  /** A ray tracer. The comments in its image include the date. */
-  POVRAY("POV-Ray", THREADS, Output.files("image.ppm").exceptLinesStartingWith("#")),
+  /** A ray tracer. A comment in its image has the date. */
+  POVRAY("POV-Ray", THREADS, Output.files("image.ppm").exceptLinesStartingWith("# Render Date")),
   /** An aligner of DNA reads. The PG header repeats the command line. */
   BWA("BWA", THREADS, Output.files(Output.STDOUT).exceptLinesStartingWith("@PG")),
   /** An aligner of proteins. */

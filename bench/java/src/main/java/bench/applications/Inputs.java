@@ -41,12 +41,13 @@ final class Inputs {
   private static final int VIDEO_HEIGHT = 360;
   static final String VIDEO_SIZE = VIDEO_WIDTH + "x" + VIDEO_HEIGHT;
 
+  /** With shadows, a few pixels would depend on which thread of POV-Ray renders them. */
   private static final String SCENE =
       """
       #version 3.7;
       global_settings { assumed_gamma 1 }
       camera { location <0, 6, -12> look_at <0, 1, 0> right x }
-      light_source { <-6, 12, -8> rgb 1 area_light 2 * x, 2 * z, 4, 4 }
+      light_source { <-6, 12, -8> rgb 1 shadowless }
       plane { y, 0 pigment { hexagon rgb 0.9 rgb 0.6 rgb 0.3 } }
       #for (Row, -3, 3)
         #for (Column, -3, 3)

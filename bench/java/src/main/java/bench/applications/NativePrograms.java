@@ -44,9 +44,9 @@ final class NativePrograms {
   }
 
   Invocation povray() throws IOException, InterruptedException {
-    int pixels = size.choose(600, 3000);
+    int pixels = size.choose(600, 3600);
     return Invocation.ofProgram("povray")
-        .with("+I" + inputs.scene(), "+Oimage.ppm", "+FP", "-D", "-V")
+        .with("+I" + inputs.scene(), "+Oimage.ppm", "+FP", "-D", "-V", "+A0.0", "+R2", "-J")
         .with("+WT2", "+W" + pixels, "+H" + pixels);
   }
 
@@ -72,7 +72,7 @@ final class NativePrograms {
 
   Invocation lulesh() throws NotInstalled {
     return builtByUser("lulesh2.0", "https://github.com/LLNL/LULESH")
-        .with("-s", size.choose(15, 36));
+        .with("-s", size.choose(15, 42));
   }
 
   Invocation graphicsMagick() throws IOException, InterruptedException {
