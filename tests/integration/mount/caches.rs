@@ -141,11 +141,23 @@ fn former_owner_cannot_change_the_mode_through_a_descriptor() {
 #[test]
 fn chown_beside_other_changes_holds_up_no_append() {
     let cluster = Cluster::new(2);
+    append_beside_changes(&cluster, &cluster.open(0, "log"));
+}
+
+/// Without its mount point, the daemon cannot learn that the kernel has applied a reply while chown(2) waits.
+#[test]
+fn chown_on_a_detached_mount_holds_up_no_append() {
+    let cluster = Cluster::new(2);
     let file = cluster.open(0, "log");
+    unmount(cluster.mountpoint(0), UnmountFlags::DETACH).unwrap();
+    append_beside_changes(&cluster, &file);
+}
+
+fn append_beside_changes(cluster: &Cluster, file: &File) {
     let log = open_to_append(&cluster.path(1, "log"));
     let loads: [&(dyn Fn() + Sync); 3] =
         [&|| file.set_modified(UNIX_EPOCH).unwrap(), &|| file.set_len(10).unwrap(), &|| {
-            fchown(&file, None, None).unwrap()
+            fchown(file, None, None).unwrap()
         }];
     under_load(&loads, || {
         for _ in 0..sample_size(200, 5000) {

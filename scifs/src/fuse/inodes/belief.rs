@@ -26,6 +26,8 @@ pub enum Goal {
     Covers(u64),
     /// Mappings can load and store up to this offset, or up to the end of the file if that comes first.
     Mappable(u64),
+    /// The same for a GETATTR, which may itself hold the inode's lock that the goal would otherwise wait for.
+    Reportable(u64),
     /// The size covers all writes that have been answered.
     Written,
     /// No [`Call::Extend`] has yet to take effect.
@@ -224,7 +226,7 @@ impl Belief {
     /// Returns what must hold before a GETATTR may report this size. One with a handle holds the inode's
     /// lock.
     pub fn goals_of_getattr(size: u64, is_locked: bool) -> [Goal; 3] {
-        [if is_locked { Goal::Exact } else { Goal::Shrunk }, Goal::Permissions, Goal::Mappable(size)]
+        [if is_locked { Goal::Exact } else { Goal::Shrunk }, Goal::Permissions, Goal::Reportable(size)]
     }
 
     /// Returns whether a GETATTR may be answered at once. Otherwise the local replica must catch up before
@@ -585,10 +587,10 @@ impl Belief {
             Goal::Truncatable => self.extend(current.size + u64::from(self.is_mapped()), is_impatient),
             Goal::Extended if self.is_extending() => self.start(Call::Observe { epoch: self.epoch }),
             Goal::Extended => Step::Reached,
-            Goal::Mappable(size) if bounds.size_min < size.min(current.size) => {
+            Goal::Mappable(size) | Goal::Reportable(size) if bounds.size_min < size.min(current.size) => {
                 self.expose(current.size, is_impatient)
             }
-            Goal::Mappable(size) => self.drop_cropped(size.min(current.size)),
+            Goal::Mappable(size) | Goal::Reportable(size) => self.drop_cropped(size.min(current.size)),
             Goal::Shrunk if bounds.size_max <= current.size => Step::Reached,
             Goal::Exact if bounds.size_max <= current.size => self.expose(current.size, is_impatient),
             Goal::Shrunk | Goal::Exact => self.shrink(current, goal == Goal::Exact, is_impatient),

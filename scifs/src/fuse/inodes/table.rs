@@ -34,6 +34,8 @@ pub(crate) struct Record {
     pub(crate) needs_access_checks: bool,
     /// Counts the calls that could not reach the inode through the mount point. It wraps around.
     pub(crate) failures: u32,
+    /// Why the last of those calls has failed.
+    pub(crate) last_error: Option<std::io::ErrorKind>,
     lookups: u64,
     /// A Bloom filter of the names that the inode has been moved away from.
     former_names: u64,
@@ -116,6 +118,7 @@ impl InodeTable {
                 is_used: false,
                 needs_access_checks: false,
                 failures: 0,
+                last_error: None,
                 lookups: 0,
                 former_names: 0,
             })

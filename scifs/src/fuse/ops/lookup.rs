@@ -240,6 +240,15 @@ fn prepare_attr(
                 expiry::MOUNT_POINT.count();
                 return Err(Errno::IO);
             }
+            // A mapping must reach any size that is reported. That now depends on the inode's lock, and if
+            // this request holds it, as that of chown(2) does, only an error lets the other nodes go on.
+            Err(Stuck::Unreachable) if goal == Goal::Reportable(values.size) && is_mapped(state, node) => {
+                if state.inodes.reach_within(node, Goal::Mappable(values.size), CORRECTION_WAIT_MAX).is_err()
+                {
+                    expiry::MOUNT_POINT.count();
+                    return Err(Errno::IO);
+                }
+            }
             Err(Stuck::Unreachable) => preparation = Preparation::Impossible,
         }
     }

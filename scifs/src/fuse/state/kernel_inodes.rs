@@ -160,7 +160,13 @@ impl KernelInodes {
         // The other goals use the mount point only if notifications are slow.
         let needs_mount = matches!(
             goal,
-            Goal::Written | Goal::Extended | Goal::Shrunk | Goal::Exact | Goal::Permissions | Goal::Linked
+            Goal::Written
+                | Goal::Extended
+                | Goal::Shrunk
+                | Goal::Exact
+                | Goal::Permissions
+                | Goal::Linked
+                | Goal::Reportable(_)
         );
         let failures = || self.table.with(node, |record| record.failures).unwrap_or(0);
         let earlier_failures = failures();
@@ -208,7 +214,8 @@ impl KernelInodes {
     fn log_record(&self, node: INodeNo) {
         self.with_current(node, |record, attr| {
             let (belief, current) = (&record.belief, Values::of(&attr));
-            tracing::warn!(node = node.0, ?belief, ?current, record.failures, "an inode is stuck");
+            let (failures, last_error) = (record.failures, record.last_error);
+            tracing::warn!(node = node.0, failures, ?last_error, ?belief, ?current, "an inode is stuck");
         });
     }
 
@@ -332,6 +339,9 @@ impl KernelInodes {
             }
             this.table.update(node, |record| {
                 record.failures = record.failures.wrapping_add(result.is_err().into());
+                if let Err(error) = &result {
+                    record.last_error = Some(error.kind());
+                }
                 record.belief.finish(call, result.unwrap_or(Outcome::Failed));
             });
             // Once the lock has been free, no SETATTR is under way that the kernel has admitted for a former
