@@ -71,6 +71,14 @@ pub(super) fn entry_attr(node: INodeNo, attr: &Attr, files: &FileTable) -> FileA
     FileAttr { ino: node, ..file_attr(attr, files) }
 }
 
+/// The nanoseconds of `ctime` in attributes that have a [`Mark`](super::inodes::Mark), and in no others. The
+/// count of blocks cannot say that, because Linux 7.3 does not take it from every reply to a SETATTR.
+pub(super) const MARKED_NANOS: u32 = 999_999_999;
+
+pub(super) fn marked_ctime(ctime: Time) -> SystemTime {
+    system_time(Time { nanos: MARKED_NANOS, ..ctime })
+}
+
 pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode),
@@ -79,7 +87,7 @@ pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
         blocks: blocks(attr, files),
         atime: system_time(attr.atime),
         mtime: system_time(attr.mtime),
-        ctime: system_time(attr.ctime),
+        ctime: system_time(Time { nanos: attr.ctime.nanos.min(MARKED_NANOS - 1), ..attr.ctime }),
         crtime: UNIX_EPOCH,
         perm: (attr.mode & 0o7777) as u16,
         nlink: attr.links,

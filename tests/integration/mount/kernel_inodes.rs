@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::SystemTime;
 
-use rustix::fs::{Access, AtFlags, accessat};
+use rustix::fs::{Access, AtFlags, StatxFlags, accessat, statx};
 use rustix::io::Errno;
 use rustix::process::Uid;
 use rustix::thread::set_thread_uid;
@@ -315,4 +315,20 @@ fn writeback_barrier_does_not_open_a_decoy_file() {
     }
     assert_eq!(fs::read(pair.remote("file")).unwrap()[0], 2);
     assert_eq!(fs::read(&decoy).unwrap(), b"decoy");
+}
+
+/// The daemon waits for this mark while chown(2) holds the inode's lock. An extension changes the inode while
+/// its SETATTR is under way, and the kernel then takes only some of the attributes from the reply.
+#[test]
+fn kernel_keeps_the_mark_of_a_reply_that_extends_the_file() {
+    let pair = Pair::new(RunAs::Root);
+    let file = pair.create("file");
+    for pages in 2..5 {
+        file.metadata().unwrap();
+        file.set_len(pages * PAGE as u64).unwrap();
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let inode = statx(&file, "", flags, StatxFlags::BASIC_STATS).unwrap();
+        assert_eq!(inode.stx_ctime.tv_nsec, 999_999_999);
+        assert_ne!(file.metadata().unwrap().ctime_nsec(), 999_999_999);
+    }
 }

@@ -14,7 +14,7 @@ use scios::WorkerPool;
 
 use super::PageCache;
 use crate::fuse::cache::Request;
-use crate::fuse::convert::{PAGE, file_attr, inode_of};
+use crate::fuse::convert::{MARKED_NANOS, PAGE, file_attr, inode_of, marked_ctime};
 use crate::fuse::inodes::{Call, Goal, InodeTable, Mark, Outcome, Record, Step, Values, Verdict};
 use crate::fuse::limits::{CORRECTION_WAIT_MAX, INODE_THREADS_MAX};
 use crate::fuse::workarounds::{OwnMount, observe};
@@ -34,9 +34,6 @@ const FAILURES_MAX: u32 = 3;
 
 /// How long the reply to a write makes way for the correction of an inode.
 const WRITE_DELAY_MAX: Duration = Duration::from_millis(100);
-
-/// Says that attributes have a [`Mark`]. A true count of blocks is 1 or a multiple of 8.
-const MARKED_BLOCKS: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stuck {
@@ -285,8 +282,7 @@ impl KernelInodes {
         // Times at the ends of the range do not keep their nanoseconds.
         attr.atime.seconds = attr.atime.seconds.clamp(0, u32::MAX.into());
         attr.atime.nanos = Mark::of(request).0;
-        let reply = file_attr(&attr, &self.files);
-        FileAttr { blocks: reply.blocks | MARKED_BLOCKS, ..reply }
+        FileAttr { ctime: marked_ctime(attr.ctime), ..file_attr(&attr, &self.files) }
     }
 
     /// Calls `send` once a write may return. The kernel takes `end` for its end, which for an append need not
@@ -403,7 +399,7 @@ impl KernelInodes {
 }
 
 fn mark_of(stat: &Statx) -> Option<Mark> {
-    (stat.stx_blocks & MARKED_BLOCKS != 0).then_some(Mark(stat.stx_atime.tv_nsec))
+    (stat.stx_ctime.tv_nsec == MARKED_NANOS).then_some(Mark(stat.stx_atime.tv_nsec))
 }
 
 fn force(record: &mut Record, request: Request, goal: Goal, current: Attr) -> Attr {
