@@ -10,14 +10,20 @@
 # caller, with the caller's files and environment, but without this machine's network.
 #
 #   --compare     Also run the plain program on one CPU and on two, and print the round trip and the speed-ups
-#                 to the standard error. The ARGUMENTs must not include options of scifs.
+#                 to the standard error. The program thus runs three times, and must not consume its input
+#                 files. The ARGUMENTs must not include options of scifs.
 #   --round-trip  Only print the measured round trip.
 set -euo pipefail
 self=$(realpath "$0")
 link=loopback
 
 usage() {
-    sed -n '2,3s/^# //p' "$self" >&2
+    sed -n '2,/^[^#]/s/^# \?//p' "$self" >&2
+    exit 2
+}
+
+refuse() {
+    echo "two-nodes.sh: $1" >&2
     exit 2
 }
 
@@ -58,13 +64,22 @@ run_job() {
 # Usage: measure VARIABLE COMMAND...
 # Sets the variable to the command's time in microseconds.
 measure() {
-    local start=${EPOCHREALTIME//[.,]/}
-    setpriv --pdeathsig TERM "${@:2}"
+    # Opening the input again lets each run read all of it.
+    [ ! -f /dev/stdin ] || exec </dev/stdin
+    local start=${EPOCHREALTIME//[.,]/} status=0
+    setpriv --pdeathsig TERM "${@:2}" || status=$?
+    if [ $status != 0 ]; then
+        echo "two-nodes.sh: the run on ${1/_/ } has failed with status $status, so nothing is compared" >&2
+        exit $status
+    fi
     printf -v "$1" %d $((${EPOCHREALTIME//[.,]/} - start))
 }
 
 compare() {
     local plain=("${@:3}") round_trip one_cpu two_cpus two_nodes
+    [[ ! -p /dev/stdin && ! -S /dev/stdin ]] ||
+        refuse "--compare cannot give a pipe to three runs; redirect the input from a file or from /dev/null"
+    [[ $2 = java || ${3-} != -?* || $3 = -- ]] || refuse "--compare allows no options of scifs, such as $3"
     [ "${3-}" != -- ] || plain=("${@:4}")
     [ "$2" != java ] || plain=("${JAVA_HOME:+$JAVA_HOME/bin/}java" "${plain[@]}")
     round_trip=$(exec_beside_hosts round-trip)
@@ -80,13 +95,16 @@ compare() {
 action=run
 while [[ ${1-} = --* ]]; do
     case $1 in
-        --link) link=${2?--link needs a name}; shift ;;
+        --link) [ $# -ge 2 ] || usage; link=$2; shift ;;
         --compare | --round-trip | --beside-hosts) action=${1#--} ;;
         *) usage ;;
     esac
     shift
 done
-[[ $action = round-trip || $# -ge 2 ]] || usage
+if [[ $action = run || $action = compare ]]; then
+    [[ ${2-} = spread || ${2-} = java ]] || usage
+    [[ ${3-} != --nodes* ]] || refuse "leave out --nodes, because this script starts the nodes"
+fi
 case $action in
     run) exec_beside_hosts "$self" --beside-hosts $EUID "$(id --group)" "$(id --groups)" "$@" ;;
     beside-hosts) run_job "$@" ;;

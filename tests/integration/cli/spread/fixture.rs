@@ -45,3 +45,20 @@ fn benchmarked_job_has_the_files_environment_and_input_of_the_caller() {
     assert_eq!(ChildGuard(job.spawn().unwrap()).wait_for_exit(), Some(7));
     assert_eq!(fs::read_to_string(sandbox.path("output")).unwrap(), "hello world\n");
 }
+
+#[test]
+fn comparison_gives_each_run_the_whole_input_or_refuses() {
+    let sandbox = Sandbox::new("two-nodes-compare");
+    let compare = |input: Stdio| {
+        let mut job = sandbox.external(TWO_NODES);
+        job.arg("--compare").arg(sandbox.program()).args(["spread", "--", "cat"]);
+        job.stdin(input).output().unwrap()
+    };
+    let output = compare(File::open(sandbox.file("input", b"hello\n", 0o644)).unwrap().into());
+    assert_eq!(output.stdout, b"hello\nhello\nhello\n", "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("two nodes: "), "{output:?}");
+
+    let output = compare(Stdio::piped());
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("redirect the input"), "{output:?}");
+}
