@@ -171,7 +171,7 @@ byte_conversions! {
     Watch, WatchEvent,
     Attach, Info, Wait, Notify, Barrier, Prefetch, PrefetchVector, FileKey, KeyedWait, DiffUnit, KeyedBarrier,
     KeyedNotify, Pin, KeyedPin, Claim, Connect, Hello, Welcome, Segment, Map, Done, ForkKey, Fork, Forked,
-    Inherit, Inherited
+    Inherit, Inherited, CountArrivals
 }
 
 /// The result of [`ATTACH`].
@@ -380,6 +380,7 @@ pub mod kind {
     pub const FORK_KEY: u32 = 4;
     pub const FORK: u32 = 5;
     pub const INHERIT: u32 = 6;
+    pub const COUNT_ARRIVALS: u32 = 7;
 }
 
 /// The first request on a connection. Carries a new non-blocking userfaultfd, on which the daemon calls
@@ -479,6 +480,16 @@ pub struct Inherited {
     pub errno: i32,
     pub reserved: u32,
     pub inode: u64,
+}
+
+/// Asks for a counter that rises before the daemon maps pages into the process. While it stays the same, the
+/// process can read nothing new from other nodes in a strict file. The reply is [`Done`], and carries a memfd
+/// with the `u64`. A process can ask only once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+pub struct CountArrivals {
+    pub kind: u32,
+    pub reserved: u32,
 }
 
 /// Upper bound on the size of any packet.

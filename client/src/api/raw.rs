@@ -51,6 +51,15 @@ pub fn by_kernel(address: usize) -> Result<Option<Why>, Error> {
     Ok(mapping.by_kernel())
 }
 
+/// Returns the memfd of [`CountArrivals`](scifs_abi::CountArrivals). The process must have mapped a file on
+/// the fast path, and must use only one node.
+pub fn count_arrivals() -> Result<OwnedFd, Why> {
+    match process::current().sessions.lock().as_mut_slice() {
+        [session] => session.count_arrivals(),
+        _ => Err(Why::Lost),
+    }
+}
+
 /// Orders later loads after a release that the caller has learned of. A fence suffices under both models,
 /// because a release updates or invalidates all other copies before it completes.
 pub fn acquire() {

@@ -8,8 +8,8 @@ use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_cookie};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::rand::{GetRandomFlags, getrandom};
 use scifs_abi::{
-    self as abi, Connect, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Name, Segment, Ticket,
-    Welcome, kind, packets,
+    self as abi, Connect, CountArrivals, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Name,
+    Segment, Ticket, Welcome, kind, packets,
 };
 
 use crate::error::Why;
@@ -120,6 +120,15 @@ impl Session {
         // SAFETY: guaranteed by the caller.
         unsafe { sys::protect(address, length, protection) }
             .map_err(Why::failed("set the mapping's protection"))
+    }
+
+    /// Returns the memfd of [`CountArrivals`].
+    pub(crate) fn count_arrivals(&mut self) -> Result<OwnedFd, Why> {
+        let request = CountArrivals { kind: kind::COUNT_ARRIVALS, reserved: 0 };
+        let reply = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
+        check_status("obtain the count of arrivals", done.errno)?;
+        reply.file.ok_or(Why::Version)
     }
 
     pub(crate) fn has_fork_key(&self) -> bool {

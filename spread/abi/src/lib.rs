@@ -125,6 +125,8 @@ pub mod call {
     pub const WARN: i64 = BOARD + 5;
     /// Takes the same, and ends the job.
     pub const FAIL: i64 = BOARD + 6;
+    /// Takes the ID of a clock, and returns its time on rank 0 in nanoseconds. It moves no page.
+    pub const CLOCK: i64 = BOARD + 7;
 }
 
 /// A value that shares its pages with no other.

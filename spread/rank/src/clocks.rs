@@ -3,7 +3,11 @@
 //! Every message from rank 0 has its readings. They are in the past when they arrive, so the estimate of
 //! another rank lags. A thread's time therefore never runs backwards when it returns to rank 0. Nor does it
 //! when the thread leaves, because the readings that travel with it are later than all that it has seen.
+//!
+//! A page can bring a later time than the estimate, which another thread has read. The daemon therefore counts
+//! the *arrivals* of pages. After one, the estimate is not used until rank 0 has sent newer readings.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -97,10 +101,38 @@ impl Follower {
     }
 }
 
-/// Returns the time of a clock of rank 0 in nanoseconds, or -1 if only that rank's kernel knows it.
+/// The daemon's count of arrivals. Rank 0 has none.
+static ARRIVALS: OnceLock<&AtomicU64> = OnceLock::new();
+/// The count of those arrivals that have preceded the readings behind the estimates.
+static COVERED_ARRIVALS: AtomicU64 = AtomicU64::new(0);
+
+pub(crate) fn watch_arrivals(count: &'static AtomicU64) {
+    ARRIVALS.get_or_init(|| count);
+}
+
+pub(crate) fn arrivals() -> u64 {
+    ARRIVALS.get().map_or(0, |count| count.load(SeqCst))
+}
+
+/// Records that the follower has readings which rank 0 has taken after this many arrivals.
+pub(crate) fn cover(arrivals: u64) {
+    COVERED_ARRIVALS.fetch_max(arrivals, SeqCst);
+}
+
+/// Tells the vDSO to ask rank 0.
+pub(crate) const OUTDATED: i64 = -2;
+
+/// Works like [`estimate`], but returns [`OUTDATED`] if the thread may already know of a later time.
 ///
 /// The vDSO calls this with the program's FS base, so it must use neither libc nor thread-local variables.
 pub(crate) extern "C" fn read_for_program(clock: i32) -> i64 {
+    let is_covered = arrivals() <= COVERED_ARRIVALS.load(SeqCst);
+    let time = estimate(clock);
+    if is_covered || time < 0 { time } else { OUTDATED }
+}
+
+/// Returns the time of a clock of rank 0 in nanoseconds, or -1 if only that rank's kernel knows it.
+pub(crate) fn estimate(clock: i32) -> i64 {
     let index = match clock {
         libc::CLOCK_MONOTONIC | libc::CLOCK_MONOTONIC_COARSE => 0,
         libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => 1,

@@ -136,7 +136,7 @@ impl Operation {
             _ if !memory::is_shared(word) || !word.is_multiple_of(size_of::<u32>()) => Self::Other,
             libc::FUTEX_WAIT_BITSET if bitset as u32 != 0 => wait(bitset as u32, 0),
             _ if is_real_time => Self::Other,
-            libc::FUTEX_WAIT => wait(any, clocks::read_for_program(clock)),
+            libc::FUTEX_WAIT => wait(any, clocks::estimate(clock)),
             libc::FUTEX_WAKE => wake(any),
             libc::FUTEX_WAKE_BITSET if bitset as u32 != 0 => wake(bitset as u32),
             _ => Self::Other,
@@ -188,7 +188,7 @@ impl Wait {
             if memory::read::<u32>(self.word)? != self.value {
                 return Err(Errno::AGAIN);
             }
-            let left = |deadline: i64| deadline - clocks::read_for_program(self.clock);
+            let left = |deadline: i64| deadline - clocks::estimate(self.clock);
             let mut operation = libc::FUTEX_WAIT_BITSET | libc::FUTEX_PRIVATE_FLAG;
             let mut deadline = self.deadline;
             if rank != 0 {

@@ -177,6 +177,17 @@ pub(crate) fn board() -> &'static Board {
     unsafe { &*(BASE as *const Board) }
 }
 
+/// Maps the daemon's count of the arrivals of pages. The memory must be on the cluster.
+pub(crate) fn map_arrivals() -> std::result::Result<&'static AtomicU64, FileError> {
+    let file = scifs_client::raw::count_arrivals().map_err(FileError::SlowPath)?;
+    // SAFETY: the mapping replaces no other.
+    let count =
+        unsafe { mm::mmap(std::ptr::null_mut(), PAGE_BYTES, ProtFlags::READ, MapFlags::SHARED, file, 0) }
+            .or_fail("map the count of arrivals");
+    // SAFETY: the memfd is sealed and never unmapped, and on x86-64 an atomic load needs no write access.
+    Ok(unsafe { &*count.cast() })
+}
+
 pub(crate) fn futex_table() -> &'static [AtomicU64; FUTEX_TABLE_WORDS] {
     // SAFETY: as for the board.
     unsafe { &*((BASE + FUTEX_TABLE_OFFSET) as *const _) }

@@ -56,6 +56,10 @@ pub(crate) fn serve(settings: &Settings, mut link: Link, suffix: &str, bytes: us
         Ok(file) => memory::map(Backing::Cluster(file), bytes),
         Err(error) => return link.sender.send(&Welcome::Err(error.to_string())),
     }
+    match memory::map_arrivals() {
+        Ok(count) => clocks::watch_arrivals(count),
+        Err(error) => return link.sender.send(&Welcome::Err(error.to_string())),
+    }
     let description = Description { cpus: cpus::contributed(settings), processor: Processor::of_this_rank() };
     link.sender.send(&Welcome::Ok(description))?;
     link.trust()?;
@@ -135,12 +139,16 @@ impl Carrier {
         let carry = move || {
             runner.cpu.attach();
             runner.enlist(thread);
+            let mut arrivals = 0;
             while let Ok(Departure { ticket, mut context, cpu, received }) = cpu::idly(|| receiver.recv()) {
+                // Rank 0 has taken the readings of this order after the thread had returned to it.
+                clocks::cover(arrivals);
                 let cpu_start = runners::cpu_nanos(libc::CLOCK_THREAD_CPUTIME_ID);
                 let reason = run_until_home_is_needed(&mut runner, &mut context, table, cpu, &recall);
                 let cpu_nanos = runners::cpu_nanos(libc::CLOCK_THREAD_CPUTIME_ID) - cpu_start;
                 let arrival =
                     Arrival { context: *context, reason, stay_nanos: clocks::now() - received, cpu_nanos };
+                arrivals = clocks::arrivals();
                 send_reply(&sender, ticket, &Reply::Arrival(Box::new(arrival)));
             }
         };

@@ -1,7 +1,7 @@
 //! The program's vDSO, through which it reads clocks without a trap.
 //!
 //! The kernel's vDSO has another address and other clocks on each rank. This one is the same everywhere, and
-//! calls [`clocks::read_for_program`](crate::clocks::read_for_program) on the rank where it runs. A signal
+//! calls [`clocks::read_for_program`] on the rank where it runs. A signal
 //! that arrives in that function cannot stop the thread there, so the vDSO looks for one afterwards.
 
 #![allow(unsafe_code)]
@@ -10,7 +10,7 @@ use std::arch::global_asm;
 
 use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, call};
 
-use crate::cpu;
+use crate::{clocks, cpu};
 
 pub(crate) const ADDRESS: usize = HOME_GATE - PAGE_BYTES;
 
@@ -55,14 +55,17 @@ global_asm!(
     ".Lcommon: .long 20, 0; .byte 1; .asciz \"zR\"; .byte 1, 0x78, 16, 1, 0x1b, 0x0c, 7, 8, 0x90, 1, 0, 0",
     ".Lentry: .long 16, 28; .long .Lclock_gettime - ., scifs_vdso_end - .Lclock_gettime, 0, 0",
     // Reads the clock in r8d. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the
-    // kernel of rank 0 can. It preserves rdi and rsi in the red zone.
+    // kernel of rank 0 can. It preserves rdi, rsi and the clock in the red zone.
     ".macro read_clock",
-    "mov [rsp - 16], rdi; mov [rsp - 24], rsi; mov edi, r8d",
+    "mov [rsp - 16], rdi; mov [rsp - 24], rsi; mov [rsp - 32], r8; mov edi, r8d",
     "call qword ptr gs:[{read_clock}]",
-    "mov rdi, [rsp - 16]; mov rsi, [rsp - 24]",
     "cmp dword ptr gs:[{pending}], 0; je 3f",
     "mov r8, rax; mov eax, {stop}; syscall; mov rax, r8",
-    "3: test rax, rax; js 3f",
+    "3: cmp rax, {outdated}; jne 3f",
+    // This call fails only if a signal interrupts it.
+    "4: mov edi, [rsp - 32]; mov eax, {clock}; syscall; test rax, rax; js 4b",
+    "3: mov rdi, [rsp - 16]; mov rsi, [rsp - 24]",
+    "test rax, rax; js 3f",
     "xor edx, edx; mov ecx, 1000000000; div rcx",
     "3:",
     ".endm",
@@ -87,6 +90,8 @@ global_asm!(
     read_clock = const cpu::READ_CLOCK_OFFSET,
     pending = const cpu::PENDING_OFFSET,
     stop = const call::STOP,
+    clock = const call::CLOCK,
+    outdated = const clocks::OUTDATED,
     clock_gettime = const libc::SYS_clock_gettime,
     gettimeofday = const libc::SYS_gettimeofday,
 );

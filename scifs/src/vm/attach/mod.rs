@@ -19,7 +19,8 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{socket_cookie, socket_domain, socket_type};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, accept_with, socketpair};
 use scifs_abi::{
-    self as abi, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Segment, Welcome, kind, packets,
+    self as abi, CountArrivals, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Segment,
+    Welcome, kind, packets,
 };
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 
@@ -228,6 +229,7 @@ impl Connection {
             (Some(kind::FORK_KEY), None) => self.set_fork_key(packet)?,
             (Some(kind::FORK), None) => return self.fork(handler, packet),
             (Some(kind::INHERIT), None) => self.inherit(handler, packet)?,
+            (Some(kind::COUNT_ARRIVALS), None) => self.count_arrivals(packet)?,
             _ => return Err(Errno::PROTO),
         }
         Ok(None)
@@ -274,6 +276,15 @@ impl Connection {
             retry_after_events(handler, process, || process.map(span, map.inode, page))
         });
         self.reply_status(mapped)
+    }
+
+    fn count_arrivals(&self, packet: &[u8]) -> Result<(), Errno> {
+        CountArrivals::from_bytes(packet).map_err(|_| Errno::PROTO)?;
+        let Some(process) = &self.process else { return self.reply_status(Err(Errno::PERM)) };
+        match process.count_arrivals() {
+            Ok(file) => self.reply(&Done { errno: 0, reserved: 0 }.to_bytes(), Some(file.as_fd())),
+            Err(error) => self.reply_status(Err(error)),
+        }
     }
 
     fn set_fork_key(&self, packet: &[u8]) -> Result<(), Errno> {

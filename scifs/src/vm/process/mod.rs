@@ -13,7 +13,7 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -175,6 +175,11 @@ impl Process {
             last_stall_ms: AtomicU64::new(0),
             created: Instant::now(),
         })
+    }
+
+    /// Serves [`abi::CountArrivals`].
+    pub(super) fn count_arrivals(&self) -> Result<OwnedFd, Errno> {
+        self.uffd.count_arrivals()
     }
 
     /// Returns whether its address space still exists. Waits for its mmap lock.

@@ -4,6 +4,7 @@
 //! initialize a descriptor created by another process.
 #![allow(unsafe_code)]
 
+mod arrivals;
 mod message;
 pub(super) mod proc_maps;
 pub(super) mod sigbus;
@@ -23,6 +24,7 @@ use rustix::fs::OFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::ioctl::{Opcode, Setter, Updater, ioctl, opcode};
 
+use arrivals::Arrivals;
 use message::{MESSAGE_BYTES, RawEvent, parse};
 
 /// An address range in the target process.
@@ -73,7 +75,11 @@ pub(super) fn can_map_write_protected() -> bool {
 
 /// A userfaultfd for another process's address space.
 #[derive(Debug)]
-pub(crate) struct Userfault(OwnedFd);
+pub(crate) struct Userfault {
+    file: OwnedFd,
+    /// Set if the process has asked for it.
+    arrivals: OnceLock<Arrivals>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageFault {
@@ -107,7 +113,7 @@ impl Userfault {
     /// which requires CAP_SYS_PTRACE.
     pub(super) fn initialize(file: OwnedFd) -> Result<(Self, bool), Errno> {
         rustix::fs::fcntl_setfl(&file, OFlags::NONBLOCK)?;
-        let this = Self(file);
+        let this = Self::from_initialized(file);
         match this.api(FEATURES | uapi::UFFD_FEATURE_EVENT_FORK) {
             Ok(()) => Ok((this, true)),
             Err(Errno::PERM) => this.api(FEATURES).map(|()| (this, false)),
@@ -117,13 +123,27 @@ impl Userfault {
 
     /// Wraps a descriptor whose handshake is complete.
     pub(super) fn from_initialized(file: OwnedFd) -> Self {
-        Self(file)
+        Self { file, arrivals: OnceLock::new() }
+    }
+
+    /// Starts counting the calls that can show the process new data, and returns the counter's memfd.
+    pub(super) fn count_arrivals(&self) -> Result<OwnedFd, Errno> {
+        let (arrivals, file) = Arrivals::new()?;
+        self.arrivals.set(arrivals).map_err(|_| Errno::ALREADY)?;
+        Ok(file)
+    }
+
+    /// This must precede the call, because the process can read a page as soon as that has mapped it.
+    fn announce_arrival(&self) {
+        if let Some(arrivals) = self.arrivals.get() {
+            arrivals.count();
+        }
     }
 
     fn api(&self, features: u32) -> Result<(), Errno> {
         let mut api = uffdio_api { api: uapi::UFFD_API.into(), features: features.into(), ioctls: 0 };
         // SAFETY: The ioctl takes a `uffdio_api`.
-        unsafe { ioctl(&self.0, Updater::<UFFDIO_API, _>::new(&mut api)) }?;
+        unsafe { ioctl(&self.file, Updater::<UFFDIO_API, _>::new(&mut api)) }?;
         KERNEL_FEATURES.get_or_init(|| api.features);
         Ok(())
     }
@@ -132,7 +152,7 @@ impl Userfault {
     pub(super) fn register(&self, span: Span) -> Result<(), Errno> {
         let mut register = uffdio_register { range: span.into(), mode: REGISTER_MODES.into(), ioctls: 0 };
         // SAFETY: The ioctl takes a `uffdio_register`. Only the target process is affected.
-        unsafe { ioctl(&self.0, Updater::<UFFDIO_REGISTER, _>::new(&mut register)) }
+        unsafe { ioctl(&self.file, Updater::<UFFDIO_REGISTER, _>::new(&mut register)) }
     }
 
     /// Maps existing frames, replacing any poison, and wakes the waiters. Stops at the first page that fails,
@@ -146,22 +166,26 @@ impl Userfault {
     /// - ENOENT: the range is not registered.
     /// - ESRCH: the process has exited.
     pub(super) fn map(&self, span: Span, writable: bool) -> Result<(), Errno> {
+        if span.bytes > 0 {
+            self.announce_arrival();
+        }
         let mode = if writable { 0 } else { UFFDIO_CONTINUE_MODE_WP };
         let mut request = uffdio_continue { range: span.into(), mode, mapped: 0 };
         // SAFETY: The ioctl takes a `uffdio_continue`. Only the target's page tables change.
-        let result = unsafe { ioctl(&self.0, Updater::<UFFDIO_CONTINUE, _>::new(&mut request)) };
+        let result = unsafe { ioctl(&self.file, Updater::<UFFDIO_CONTINUE, _>::new(&mut request)) };
         if request.mapped > 0 { Ok(()) } else { result }
     }
 
     /// Allocates frames containing `bytes`, maps them and wakes the waiters. Fails with EEXIST if a frame
     /// exists, and otherwise like `map`.
     pub(super) fn copy(&self, to: u64, bytes: &[u8], writable: bool) -> Result<(), Errno> {
+        self.announce_arrival();
         let mode = if writable { 0 } else { uapi::UFFDIO_COPY_MODE_WP.into() };
         let mut copied =
             uffdio_copy { dst: to, src: bytes.as_ptr() as u64, len: bytes.len() as u64, mode, copy: 0 };
         // SAFETY: The ioctl takes a `uffdio_copy`. The kernel only reads `bytes`, and only the
         // target's page tables change.
-        unsafe { ioctl(&self.0, Updater::<UFFDIO_COPY, _>::new(&mut copied)) }
+        unsafe { ioctl(&self.file, Updater::<UFFDIO_COPY, _>::new(&mut copied)) }
     }
 
     /// Write-protects mapped pages, or makes them writable and wakes the waiters. Fails like `map`.
@@ -171,7 +195,7 @@ impl Userfault {
         let mode = if writable { 0 } else { UFFDIO_WRITEPROTECT_MODE_WP };
         let mut protect = uffdio_writeprotect { range: span.into(), mode };
         // SAFETY: The ioctl takes a `uffdio_writeprotect`. Only the target's page tables change.
-        unsafe { ioctl(&self.0, Updater::<UFFDIO_WRITEPROTECT, _>::new(&mut protect)) }
+        unsafe { ioctl(&self.file, Updater::<UFFDIO_WRITEPROTECT, _>::new(&mut protect)) }
     }
 
     /// Returns whether an unread event blocks page-table changes. Does not take the mmap lock.
@@ -184,13 +208,13 @@ impl Userfault {
     pub(super) fn poison(&self, span: Span) -> Result<(), Errno> {
         let mut request = uffdio_poison { range: span.into(), mode: 0, updated: 0 };
         // SAFETY: The ioctl takes a `uffdio_poison`. Only the target's page tables change.
-        unsafe { ioctl(&self.0, Updater::<UFFDIO_POISON, _>::new(&mut request)) }
+        unsafe { ioctl(&self.file, Updater::<UFFDIO_POISON, _>::new(&mut request)) }
     }
 
     /// Wakes the threads waiting on this range, which then retry their access.
     pub(super) fn wake(&self, span: Span) -> Result<(), Errno> {
         // SAFETY: The ioctl takes a `uffdio_range`. The kernel only reads it, although the ioctl is `_IOR`.
-        unsafe { ioctl(&self.0, Setter::<UFFDIO_WAKE, _>::new(uffdio_range::from(span))) }
+        unsafe { ioctl(&self.file, Setter::<UFFDIO_WAKE, _>::new(uffdio_range::from(span))) }
     }
 
     /// Wakes all waiting threads.
@@ -224,15 +248,15 @@ impl Userfault {
         // An offset of -1 selects the current file position.
         const CURRENT_POSITION: u64 = u64::MAX;
         match rustix::io::preadv2(
-            &self.0,
+            &self.file,
             &mut [IoSliceMut::new(bytes)],
             CURRENT_POSITION,
             ReadWriteFlags::NOWAIT,
         ) {
             // userfaultfd supports RWF_NOWAIT only since Linux 6.10.
             Err(Errno::OPNOTSUPP) => {
-                rustix::fs::fcntl_setfl(&self.0, OFlags::NONBLOCK)?;
-                rustix::io::read(&self.0, bytes)
+                rustix::fs::fcntl_setfl(&self.file, OFlags::NONBLOCK)?;
+                rustix::io::read(&self.file, bytes)
             }
             result => result,
         }
@@ -244,13 +268,15 @@ fn into_event(event: RawEvent) -> Event {
         RawEvent::Fault(fault) => Event::Fault(fault),
         RawEvent::Remap { from, to, bytes } => Event::Remap { from, to, bytes },
         RawEvent::Unmap { start, end } => Event::Unmap { start, end },
-        // SAFETY: reading the fork event installed this descriptor, and nothing else owns it.
-        RawEvent::Fork { file } => Event::Fork(Userfault(unsafe { OwnedFd::from_raw_fd(file as RawFd) })),
+        RawEvent::Fork { file } => {
+            // SAFETY: reading the fork event installed this descriptor, and nothing else owns it.
+            Event::Fork(Userfault::from_initialized(unsafe { OwnedFd::from_raw_fd(file as RawFd) }))
+        }
     }
 }
 
 impl AsFd for Userfault {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
+        self.file.as_fd()
     }
 }

@@ -16,7 +16,7 @@ use super::pause::Pause;
 use crate::cpu::{self, Call, RESTART};
 use crate::link::Key;
 use crate::space::Space;
-use crate::{calls, cpus, lock, memory, procfs, report};
+use crate::{calls, clocks, cpus, lock, memory, procfs, report};
 
 const PR_GET_AUXV: i32 = 0x4155_5856;
 const ARCH_SET_FS: i32 = 0x1002;
@@ -54,6 +54,7 @@ impl Thread {
         let done = |()| 0;
         match request.number {
             call::BOARD..=call::FAIL => self.answer_library(request),
+            call::CLOCK => Ok(clocks::estimate(first as i32) as usize),
             SYS_futex => self.futex(request),
             SYS_sched_yield => request.make(),
             _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),
