@@ -305,6 +305,51 @@ static void sent_fault_waits_while_it_is_blocked(void) {
     }
 }
 
+static atomic_long announced_time;
+static pid_t remote_rank;
+
+static long now(void) {
+    struct timespec time;
+    CHECK(clock_gettime(CLOCK_MONOTONIC, &time) == 0);
+    return time.tv_sec * 1000000000 + time.tv_nsec;
+}
+
+static void *compare_with_announced_time(void *) {
+    pid_t home = getpid();
+    do remote_rank = local_pid();
+    while (!is_native() && remote_rank == home);
+    sem_post(&ready);
+    while (!is_over) {
+        long announced = announced_time;
+        CHECK(now() >= announced);
+    }
+    return NULL;
+}
+
+/* A rank that has received an order two seconds late underestimates the time by more than a page takes to
+ * arrive. Both ranks must be in one PID namespace. */
+static void clock_is_not_behind_another_thread(void) {
+    is_over = false;
+    pthread_t thread = start(compare_with_announced_time);
+    take(&ready);
+    int stopped[2];
+    CHECK(pipe(stopped) == 0);
+    pid_t child = fork();
+    if (child == 0) {
+        CHECK(kill(remote_rank, SIGSTOP) == 0 && write(stopped[1], "", 1) == 1);
+        sleep(2);
+        _exit(kill(remote_rank, SIGCONT));
+    }
+    CHECK(read(stopped[0], &(char){0}, 1) == 1);
+    /* This sends the order. */
+    CHECK(clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &(struct timespec){}) == 0);
+    for (long end = now() + 100000000; announced_time < end;) announced_time = now();
+    is_over = true;
+    pthread_join(thread, NULL);
+    int status;
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(computation), SCENARIO(cpus), SCENARIO(exec_beside_remote_thread),
@@ -313,7 +358,7 @@ int main(int, char **argv) {
         SCENARIO(child_of_vfork_wakes_a_thread), SCENARIO(shared_mapping_needs_no_descriptor),
         SCENARIO(files_may_be_forbidden), SCENARIO(spawned_file_can_be_replaced),
         SCENARIO(exec_of_removed_file), SCENARIO(new_child_dies_of_a_sent_fault),
-        SCENARIO(sent_fault_waits_while_it_is_blocked),
+        SCENARIO(sent_fault_waits_while_it_is_blocked), SCENARIO(clock_is_not_behind_another_thread),
     };
     sem_init(&ready, false, 0);
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);

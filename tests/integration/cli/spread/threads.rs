@@ -218,6 +218,12 @@ fn signals_of_faults_are_not_lost_if_a_process_sends_them() {
 }
 
 #[test]
+fn clock_of_a_stalled_rank_is_not_behind_that_of_another_thread() {
+    let line = "threads clock_is_not_behind_another_thread";
+    with_threads(Hosts::new("stalled-clock")).assert_native_output("", SPREAD, line);
+}
+
+#[test]
 fn program_that_drops_privileges_loses_the_other_ranks() {
     let hosts = with_threads(Hosts::of_root("privileges"));
     let warning = ["scifs spread: ", "changed its privileges"];
