@@ -7,7 +7,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpid};
 use scifs_harness::process::thread_states;
 use scifs_harness::{
     ChildGuard, Sandbox, assert_success, binary, is_running, run, run_within, signal, wait_for,
@@ -438,6 +438,12 @@ fn debuggers_can_attach_and_can_start_programs() {
     }
 }
 
+/// Returns the signal that has stopped the child.
+fn wait_for_stop(child: Pid) -> i32 {
+    let (_, status) = waitpid(Some(child), WaitOptions::UNTRACED).unwrap().unwrap();
+    status.stopping_signal().unwrap()
+}
+
 #[test]
 #[ignore = "needs Go and musl"]
 fn signals_job_control_and_exit_codes_are_those_of_the_program() {
@@ -453,13 +459,34 @@ fn signals_job_control_and_exit_codes_are_those_of_the_program() {
             (driver, pid)
         };
         let (mut driver, pid) = start();
-        kill_process_group(pid, Signal::TSTP).unwrap();
-        let (_, status) = waitpid(Some(pid), WaitOptions::UNTRACED).unwrap().unwrap();
-        assert_eq!(status.stopping_signal(), Some(libc::SIGTSTP));
-        kill_process_group(pid, Signal::CONT).unwrap();
+        let real_pid = driver.number("pid") as u32;
+        // The program gets a signal for the group twice, and the copy that is forwarded can be late.
+        for send in [kill_process_group, kill_process].repeat(500) {
+            send(pid, Signal::TSTP).unwrap();
+            assert_eq!(wait_for_stop(pid), libc::SIGTSTP);
+            send(pid, Signal::CONT).unwrap();
+            assert_eq!(driver.number("pid") as u32, real_pid);
+            assert!(waitpid(Some(pid), WaitOptions::UNTRACED | WaitOptions::NOHANG).unwrap().is_none());
+        }
         site.check_mapping(&mut driver, true);
         driver.send("exit 42");
         assert_eq!(driver.wait().code(), Some(42));
+
+        // These signals bypass the process that the caller has started.
+        let (mut driver, pid) = start();
+        let real_pid = driver.number("pid") as u32;
+        signal(real_pid, Signal::STOP);
+        wait_for_stop(pid);
+        for _more_stops_than_a_socket_holds in 0..500 {
+            signal(real_pid, Signal::CONT);
+            assert_eq!(driver.number("pid") as u32, real_pid);
+            signal(real_pid, Signal::STOP);
+            wait_for("the stop", || thread_states(real_pid).trim_matches('T').is_empty().then_some(()));
+        }
+        signal(real_pid, Signal::CONT);
+        driver.send("exit 43");
+        wait_for("the command to end", || (!is_running(driver.pid())).then_some(()));
+        assert_eq!(driver.wait().code(), Some(43));
 
         for fatal in [Signal::INT, Signal::TERM, Signal::KILL] {
             let (mut driver, _) = start();

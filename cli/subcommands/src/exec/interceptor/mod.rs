@@ -23,6 +23,7 @@ use std::ffi::{CString, c_char};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::sys::signal::SigSet;
 use rustix::fs::{Mode, OFlags};
@@ -116,6 +117,7 @@ fn start_as_orphan(socket: OwnedFd, command: &Path) -> Result<(), Errno> {
 /// any child would take the ptrace stops away from its other threads.
 fn start_as_ancestor(socket: OwnedFd, command: &Path) -> Result<(), Errno> {
     let (stand_in_end, parent_end) = pair()?;
+    let caller = process::getpid();
     // SAFETY: the process has one thread.
     if unsafe { fork() }?.is_some() {
         exit(Err(stand_in::stand_in(&stand_in_end)));
@@ -131,7 +133,9 @@ fn start_as_ancestor(socket: OwnedFd, command: &Path) -> Result<(), Errno> {
         Ok(None) => Ok(()),
         Ok(Some(program)) => {
             let detached = detach(parent_end.as_fd());
-            exit(detached.and_then(|()| stand_in::serve(parent_end, program, stand_in::Children::All)))
+            exit(
+                detached.and_then(|()| stand_in::serve(parent_end, caller, program, stand_in::Children::All)),
+            )
         }
         Err(errno) => exit(Err(errno)),
     }
@@ -192,6 +196,10 @@ fn exit(result: Result<(), Errno>) -> ! {
 unsafe fn fork() -> Result<Option<Pid>, Errno> {
     // SAFETY: guaranteed by the caller.
     check(unsafe { libc::fork() }).map(Pid::from_raw)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {

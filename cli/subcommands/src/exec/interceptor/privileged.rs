@@ -96,7 +96,7 @@ pub(super) fn exec(server: &Server, target: &Target, call: &mut Call) -> Result<
     match launch.and_then(|launch| start(server, &mut tracee, &launch)) {
         Ok(Started { program, socket, command, list }) => {
             tracee.finish_with_exec(command, list);
-            stand_in::serve(socket, program, stand_in::Children::Program)
+            stand_in::serve(socket, target.process, program, stand_in::Children::Program)
         }
         Err(errno) => {
             tracee.finish(Err(errno));

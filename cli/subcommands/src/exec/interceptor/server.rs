@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::Scope;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -20,7 +20,7 @@ use scifs_client::sys::Request;
 use super::filter::Call;
 use super::mmap::{self, AddressSpace};
 use super::target::Target;
-use super::{privileged, ranges};
+use super::{lock, privileged, ranges};
 
 /// The epoll token of the filter. All others are PIDs.
 const LISTENER: u64 = 0;
@@ -89,10 +89,6 @@ fn receive_calls<'a>(
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Server {
