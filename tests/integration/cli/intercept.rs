@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpid};
 use scifs_harness::process::thread_states;
 use scifs_harness::{
-    ChildGuard, Sandbox, assert_success, binary, is_running, run, run_within, signal, wait_for,
+    ChildGuard, Sandbox, assert_success, binary, is_running, run, run_within, signal, try_wait_for, wait_for,
 };
 
 use super::programs::{Driver, command, install};
@@ -497,6 +497,24 @@ fn signals_job_control_and_exit_codes_are_those_of_the_program() {
         }
         wait_for("the interceptors to exit", || interceptors(&program).is_empty().then_some(()));
     }
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn hangup_ends_a_stopped_program_that_has_a_stand_in() {
+    let site = Site::with("intercept-hangup", "", &format!("{YAMA} 1"));
+    let program = site.program(Language::Static);
+    // The command leads the session of a terminal, but talks to the driver through the original pipes.
+    let job = format!("exec {} exec {program} <&3 >&4", site.scifs);
+    let mut command = site.as_user("env --default-signal SHELL=/bin/sh sh -c");
+    command.arg(format!("exec script --quiet /dev/null --command '{job}' 3<&0 4>&1 </dev/null >/dev/null"));
+    let mut driver = site.drive(command);
+    let real_pid = driver.number("pid") as u32;
+    signal(real_pid, Signal::STOP);
+    wait_for("the stop", || thread_states(real_pid).trim_matches('T').is_empty().then_some(()));
+    signal(driver.pid(), Signal::KILL);
+    let ended = try_wait_for("the program to end", || (!is_running(real_pid)).then_some(()));
+    ended.inspect_err(|_| signal(real_pid, Signal::KILL)).unwrap();
 }
 
 #[test]

@@ -105,8 +105,9 @@ impl StandIn<'_> {
         let Some(signal) = self.signals.read_signal().map_err(from_nix)? else { return Ok(()) };
         let number = signal.ssi_signo.cast_signed();
         // A terminal signals the whole process group, which includes the program, except when it hangs up.
-        let is_for_program =
-            signal.ssi_code != libc::SI_KERNEL || matches!(number, libc::SIGHUP | libc::SIGALRM);
+        // Only the session's leader then gets SIGHUP and SIGCONT.
+        let is_for_program = signal.ssi_code != libc::SI_KERNEL
+            || matches!(number, libc::SIGHUP | libc::SIGCONT | libc::SIGALRM);
         // If the program has just ended, its status is waiting.
         if is_for_program && send(self.socket, number).is_ok() {
             self.undelivered = Some(number);
