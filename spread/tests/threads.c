@@ -10,6 +10,7 @@
 #include <stdatomic.h>
 #include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <time.h>
 
@@ -308,10 +309,12 @@ static void sent_fault_waits_while_it_is_blocked(void) {
 static atomic_long announced_time;
 static pid_t remote_rank;
 
+static long nanos(struct timespec time) { return time.tv_sec * 1000000000 + time.tv_nsec; }
+
 static long now(void) {
     struct timespec time;
     CHECK(clock_gettime(CLOCK_MONOTONIC, &time) == 0);
-    return time.tv_sec * 1000000000 + time.tv_nsec;
+    return nanos(time);
 }
 
 static void *compare_with_announced_time(void *) {
@@ -350,6 +353,41 @@ static void clock_is_not_behind_another_thread(void) {
     CHECK(waitpid(child, &status, 0) == child && status == 0);
 }
 
+static void *compare_with_announced_time_often(void *) {
+    for (int round = 0; round < 2000; round++) {
+        long announced = announced_time;
+        CHECK(now() >= announced);
+    }
+    is_over = true;
+    return NULL;
+}
+
+static void clock_keeps_up_with_another_thread(void) {
+    is_over = false;
+    pthread_t thread = start(compare_with_announced_time_often);
+    while (!is_over) announced_time = now();
+    pthread_join(thread, NULL);
+}
+
+/* The kernel stamps files with a clock that lags by up to a tick, and time(2) reads the same one. */
+static void seconds_are_not_ahead_of_the_kernel(void) {
+    for (time_t end = time(NULL) + 3, before = 0; before < end;) {
+        time_t seconds = time(NULL);
+        CHECK(seconds >= before);
+        if (seconds != before) CHECK(seconds <= syscall(SYS_time, NULL));
+        before = seconds;
+    }
+    for (int round = 0; round < 100; round++) {
+        struct timespec first, second;
+        struct stat status;
+        CHECK(syscall(SYS_clock_gettime, CLOCK_REALTIME_COARSE, &first) == 0);
+        CHECK(clock_gettime(CLOCK_REALTIME_COARSE, &second) == 0);
+        int file = memfd_create("stamped", 0);
+        CHECK(fstat(file, &status) == 0 && close(file) == 0);
+        CHECK(nanos(first) <= nanos(second) && nanos(second) <= nanos(status.st_mtim));
+    }
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(computation), SCENARIO(cpus), SCENARIO(exec_beside_remote_thread),
@@ -359,6 +397,7 @@ int main(int, char **argv) {
         SCENARIO(files_may_be_forbidden), SCENARIO(spawned_file_can_be_replaced),
         SCENARIO(exec_of_removed_file), SCENARIO(new_child_dies_of_a_sent_fault),
         SCENARIO(sent_fault_waits_while_it_is_blocked), SCENARIO(clock_is_not_behind_another_thread),
+        SCENARIO(clock_keeps_up_with_another_thread), SCENARIO(seconds_are_not_ahead_of_the_kernel),
     };
     sem_init(&ready, false, 0);
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);

@@ -21,6 +21,11 @@ pub fn is_on_mount(file: BorrowedFd<'_>) -> bool {
     is_fuse && !matches!(sys::ioctl::info(file), Err(Errno::NOTTY | Errno::NOSYS | Errno::INVAL))
 }
 
+/// Returns the ID of the node whose mount has this file.
+pub fn node_of(file: BorrowedFd<'_>) -> Result<u32, Error> {
+    info_of(Ok(file)).map(|info| info.node)
+}
+
 pub(super) fn info_of(file: Result<BorrowedFd<'_>, Errno>) -> Result<Info, Error> {
     let reply = file.and_then(sys::ioctl::info).map_err(|errno| match errno {
         Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what: "statistics" },

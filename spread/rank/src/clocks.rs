@@ -5,11 +5,15 @@
 //! when the thread leaves, because the readings that travel with it are later than all that it has seen.
 //!
 //! A page can bring a later time than the estimate, which another thread has read. The daemon therefore counts
-//! the *arrivals* of pages. After one, the estimate is not used until rank 0 has sent newer readings.
+//! the *arrivals* of pages. After one, the estimate is not used until rank 0 has sent newer readings. Ranks
+//! that share a node see each other's stores without an arrival, so they always ask rank 0.
+//!
+//! The kernel stamps files with its *coarse* clock, which lags by an unknown time. An estimate could be ahead of
+//! it, so the program gets only values that rank 0 has read.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -38,11 +42,14 @@ pub(crate) fn seconds(nanos: i64) -> f64 {
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Readings([i64; CLOCKS.len()]);
+pub(crate) struct Readings {
+    fine: [i64; CLOCKS.len()],
+    coarse: i64,
+}
 
 impl Readings {
     pub(crate) fn now() -> Self {
-        Self(CLOCKS.map(read))
+        Self { fine: CLOCKS.map(read), coarse: read(ClockId::RealtimeCoarse) }
     }
 }
 
@@ -72,9 +79,12 @@ pub(crate) struct Follower {
 /// rank 0.
 static VERSION: AtomicU64 = AtomicU64::new(0);
 static PUBLISHED: [[AtomicI64; 2]; CLOCKS.len()] = [const { [const { AtomicI64::new(0) }; 2] }; _];
+/// The latest reading of the coarse clock.
+static COARSE: AtomicI64 = AtomicI64::new(0);
 
 impl Follower {
     pub(crate) fn follow(&mut self, home: Readings) {
+        COARSE.store(home.coarse, SeqCst);
         VERSION.fetch_add(1, SeqCst);
         self.update(home, now());
         for ([offset, floor], estimate) in PUBLISHED.iter().zip(self.estimates) {
@@ -87,8 +97,8 @@ impl Follower {
     fn update(&mut self, home: Readings, local: i64) {
         let before = self.latest.replace((home, local));
         for (clock, estimate) in self.estimates.iter_mut().enumerate() {
-            let offset = home.0[clock] - local;
-            let lead = |readings: Readings| readings.0[clock] - readings.0[0];
+            let offset = home.fine[clock] - local;
+            let lead = |readings: Readings| readings.fine[clock] - readings.fine[0];
             *estimate = match before {
                 // The quickest message so far gives the best offset, but the clocks may have drifted since.
                 Some((readings, arrival)) if lead(readings) - lead(home) < STEP_NANOS_MIN => Estimate {
@@ -105,6 +115,11 @@ impl Follower {
 static ARRIVALS: OnceLock<&AtomicU64> = OnceLock::new();
 /// The count of those arrivals that have preceded the readings behind the estimates.
 static COVERED_ARRIVALS: AtomicU64 = AtomicU64::new(0);
+static SHARES_NODE: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn distrust_estimates() {
+    SHARES_NODE.store(true, SeqCst);
+}
 
 pub(crate) fn watch_arrivals(count: &'static AtomicU64) {
     ARRIVALS.get_or_init(|| count);
@@ -121,13 +136,25 @@ pub(crate) fn cover(arrivals: u64) {
 
 /// Tells the vDSO to ask rank 0.
 pub(crate) const OUTDATED: i64 = -2;
+/// The clock of time(2), which is the coarse one. Only its whole seconds count. No `clockid_t` has this value.
+pub(crate) const WHOLE_SECONDS: i64 = 1 << 32;
 
-/// Works like [`estimate`], but returns [`OUTDATED`] if the thread may already know of a later time.
+/// Works like [`estimate`], but returns [`OUTDATED`] if the thread may already know of a later time. `clock` is
+/// a `clockid_t` or [`WHOLE_SECONDS`].
 ///
 /// The vDSO calls this with the program's FS base, so it must use neither libc nor thread-local variables.
-pub(crate) extern "C" fn read_for_program(clock: i32) -> i64 {
-    let is_covered = arrivals() <= COVERED_ARRIVALS.load(SeqCst);
-    let time = estimate(clock);
+pub(crate) extern "C" fn read_for_program(clock: i64) -> i64 {
+    let is_coarse = clock == WHOLE_SECONDS || clock as i32 == libc::CLOCK_REALTIME_COARSE;
+    if VERSION.load(SeqCst) == 0 {
+        return if is_coarse { read(ClockId::RealtimeCoarse) } else { estimate(clock as i32) };
+    }
+    let is_covered = !SHARES_NODE.load(SeqCst) && arrivals() <= COVERED_ARRIVALS.load(SeqCst);
+    if clock == WHOLE_SECONDS {
+        let reading = COARSE.load(SeqCst);
+        let is_current = estimate(libc::CLOCK_REALTIME) / SECOND == reading / SECOND;
+        return if is_covered && is_current { reading } else { OUTDATED };
+    }
+    let time = estimate(clock as i32);
     if is_covered || time < 0 { time } else { OUTDATED }
 }
 
@@ -135,7 +162,7 @@ pub(crate) extern "C" fn read_for_program(clock: i32) -> i64 {
 pub(crate) fn estimate(clock: i32) -> i64 {
     let index = match clock {
         libc::CLOCK_MONOTONIC | libc::CLOCK_MONOTONIC_COARSE => 0,
-        libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => 1,
+        libc::CLOCK_REALTIME => 1,
         libc::CLOCK_MONOTONIC_RAW => 2,
         libc::CLOCK_BOOTTIME => 3,
         _ => return -1,
@@ -168,7 +195,7 @@ mod tests {
                 let local = step * MESSAGE_INTERVAL;
                 let reading = truth(local - 20_000 - step * 7919 % 500_000);
                 let before = follower.estimates[0].at(local);
-                follower.update(Readings([reading; _]), local);
+                follower.update(Readings { fine: [reading; _], coarse: 0 }, local);
                 let after = follower.estimates[0].at(local);
                 assert!(after >= before && (reading..=truth(local)).contains(&after), "step {step}");
             }
@@ -178,7 +205,10 @@ mod tests {
     #[test]
     fn estimate_follows_a_clock_that_is_set_back_but_not_a_late_message() {
         let mut follower = Follower::default();
-        let readings = |monotonic: i64, real: i64| Readings([monotonic, real, 0, 0].map(|it| it * SECOND));
+        let readings = |monotonic: i64, real: i64| Readings {
+            fine: [monotonic, real, 0, 0].map(|it| it * SECOND),
+            coarse: 0,
+        };
         follower.update(readings(10, 1000), 0);
         follower.update(readings(11, 1001), 5 * SECOND);
         assert_eq!(follower.estimates[1].at(5 * SECOND), 1005 * SECOND);

@@ -13,7 +13,7 @@ use std::arch::global_asm;
 use std::ffi::CString;
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -106,6 +106,11 @@ impl ClusterFile {
     pub(crate) fn open(path: PathBuf) -> std::result::Result<Self, FileError> {
         let file = File::options().read(true).write(true).open(&path);
         Ok(Self { file: report::keep(&file.map_err(|error| FileError::Open(path.clone(), error))?), path })
+    }
+
+    /// Returns the ID of this rank's node.
+    pub(crate) fn node(&self) -> std::result::Result<u32, FileError> {
+        Ok(scifs_client::node_of(self.file.as_fd())?)
     }
 
     fn map(&self, part: &Part) -> std::result::Result<(), FileError> {

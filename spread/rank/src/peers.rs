@@ -16,7 +16,7 @@ use crate::features::Processor;
 use crate::futex::Wake;
 use crate::link::{Key, Link, Receiver, Sender};
 use crate::space::Space;
-use crate::wire::{Envelope, Hello, Order, Reply, Welcome};
+use crate::wire::{Description, Envelope, Hello, Order, Reply, Welcome};
 use crate::{lock, memory, report};
 
 /// Programs that call clock(3) in a loop must not ask all ranks each time.
@@ -73,6 +73,7 @@ struct Tickets {
 
 #[derive(Debug)]
 pub(crate) struct Peer {
+    node: u32,
     pub(crate) cpus: u32,
     pub(crate) address: SocketAddr,
     sender: Mutex<Sender>,
@@ -95,7 +96,8 @@ impl Peer {
         let tickets = Arc::default();
         let shared = Arc::clone(&tickets);
         let receiver = Mutex::new(Some(cpu::spawn_helper(move || receive_replies(rank, receiver, &shared))));
-        Ok(Self { cpus: description.cpus, address, sender: Mutex::new(sender), tickets, receiver })
+        let Description { node, cpus, .. } = description;
+        Ok(Self { node, cpus, address, sender: Mutex::new(sender), tickets, receiver })
     }
 
     pub(crate) fn ask(&self, order: Order) -> Arc<Pending> {
@@ -182,7 +184,12 @@ impl Drop for Absence<'_> {
 
 impl Peers {
     /// Has each other rank map the file with a suffix. The caller must have blocked signals.
-    pub(crate) fn attach(settings: &Settings, suffix: &str, bytes: usize) -> Result<Self, AttachError> {
+    pub(crate) fn attach(
+        settings: &Settings,
+        own_node: u32,
+        suffix: &str,
+        bytes: usize,
+    ) -> Result<Self, AttachError> {
         let key = Key::read(&settings.job_file).map_err(AttachError::Key)?;
         let mut attempts = Vec::new();
         for (rank, addresses) in settings.endpoints.iter().cloned().enumerate().skip(1) {
@@ -191,7 +198,12 @@ impl Peers {
         }
         let results: Vec<_> =
             attempts.into_iter().map(|it| it.join().expect("a panic ends the process")).collect();
-        let peers = results.into_iter().collect::<Result<_, _>>()?;
+        let peers: Vec<Peer> = results.into_iter().collect::<Result<_, _>>()?;
+        for peer in &peers {
+            if peer.node == own_node || peers.iter().filter(|other| other.node == peer.node).count() > 1 {
+                peer.tell(Order::ShareNode);
+            }
+        }
         Ok(Self { peers, away: 0.into(), is_closing: false.into(), cpu_nanos: Mutex::default() })
     }
 

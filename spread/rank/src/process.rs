@@ -47,9 +47,10 @@ pub(crate) struct Process {
 fn attach(settings: &Settings, bytes: usize) -> Result<(ClusterFile, Peers), AttachError> {
     let suffix = format!("{:016x}", RandomState::new().hash_one(std::process::id()));
     let path = settings.memory_file(&suffix);
-    let attached = ClusterFile::create(path.clone(), bytes)
-        .map_err(AttachError::from)
-        .and_then(|file| Ok((file, Peers::attach(settings, &suffix, bytes)?)));
+    let attached = ClusterFile::create(path.clone(), bytes).map_err(AttachError::from).and_then(|file| {
+        let peers = Peers::attach(settings, file.node()?, &suffix, bytes)?;
+        Ok((file, peers))
+    });
     // Without a name, the memory is freed however the process ends. Otherwise the end of the job frees it.
     let _ = std::fs::remove_file(path);
     attached

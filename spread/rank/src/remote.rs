@@ -52,15 +52,12 @@ struct Worker {
 pub(crate) fn serve(settings: &Settings, mut link: Link, suffix: &str, bytes: usize) -> io::Result<()> {
     cpu::take_over();
     vdso::map();
-    match ClusterFile::open(settings.memory_file(suffix)) {
-        Ok(file) => memory::map(Backing::Cluster(file), bytes),
+    let node = match map_memory(settings, suffix, bytes) {
+        Ok(node) => node,
         Err(error) => return link.sender.send(&Welcome::Err(error.to_string())),
-    }
-    match memory::map_arrivals() {
-        Ok(count) => clocks::watch_arrivals(count),
-        Err(error) => return link.sender.send(&Welcome::Err(error.to_string())),
-    }
-    let description = Description { cpus: cpus::contributed(settings), processor: Processor::of_this_rank() };
+    };
+    let description =
+        Description { node, cpus: cpus::contributed(settings), processor: Processor::of_this_rank() };
     link.sender.send(&Welcome::Ok(description))?;
     link.trust()?;
     let Link { sender, mut receiver } = link;
@@ -74,6 +71,15 @@ pub(crate) fn serve(settings: &Settings, mut link: Link, suffix: &str, bytes: us
             send_reply(&worker.sender, ticket, &reply);
         }
     }
+}
+
+/// Returns the ID of the node that provides the memory.
+fn map_memory(settings: &Settings, suffix: &str, bytes: usize) -> Result<u32, memory::FileError> {
+    let file = ClusterFile::open(settings.memory_file(suffix))?;
+    let node = file.node()?;
+    memory::map(Backing::Cluster(file), bytes);
+    clocks::watch_arrivals(memory::map_arrivals()?);
+    Ok(node)
 }
 
 fn send_reply(sender: &Mutex<Sender>, ticket: Option<u64>, reply: &Reply) {
@@ -107,6 +113,7 @@ impl Worker {
                     memory::protect(range, protection).or_fail("protect the program's memory");
                 }
             }
+            Order::ShareNode => clocks::distrust_estimates(),
             Order::Pause => runners::pause(),
             Order::Resume => runners::resume(),
             Order::Measure => {

@@ -54,16 +54,16 @@ global_asm!(
     ".Lindex: .byte 1, 0x1b, 3, 0x3b; .long .Lcommon - ., 1, .Lclock_gettime - .Lindex, .Lentry - .Lindex",
     ".Lcommon: .long 20, 0; .byte 1; .asciz \"zR\"; .byte 1, 0x78, 16, 1, 0x1b, 0x0c, 7, 8, 0x90, 1, 0, 0",
     ".Lentry: .long 16, 28; .long .Lclock_gettime - ., scifs_vdso_end - .Lclock_gettime, 0, 0",
-    // Reads the clock in r8d. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the
+    // Reads the clock in r8. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the
     // kernel of rank 0 can. It preserves rdi, rsi and the clock in the red zone.
     ".macro read_clock",
-    "mov [rsp - 16], rdi; mov [rsp - 24], rsi; mov [rsp - 32], r8; mov edi, r8d",
+    "mov [rsp - 16], rdi; mov [rsp - 24], rsi; mov [rsp - 32], r8; mov rdi, r8",
     "call qword ptr gs:[{read_clock}]",
     "cmp dword ptr gs:[{pending}], 0; je 3f",
     "mov r8, rax; mov eax, {stop}; syscall; mov rax, r8",
     "3: cmp rax, {outdated}; jne 3f",
     // This call fails only if a signal interrupts it.
-    "4: mov edi, [rsp - 32]; mov eax, {clock}; syscall; test rax, rax; js 4b",
+    "4: mov rdi, [rsp - 32]; mov eax, {clock}; syscall; test rax, rax; js 4b",
     "3: mov rdi, [rsp - 16]; mov rsi, [rsp - 24]",
     "test rax, rax; js 3f",
     "xor edx, edx; mov ecx, 1000000000; div rcx",
@@ -81,7 +81,7 @@ global_asm!(
     "mov [rdi + 8], rax; xor eax, eax; ret",
     "2: mov eax, {gettimeofday}; syscall; ret",
     ".Ltime:",
-    "xor r8d, r8d; read_clock",
+    "mov r8, {whole_seconds}; read_clock",
     "test rdi, rdi; jz 2f; mov [rdi], rax",
     "2: ret",
     "scifs_vdso_end:",
@@ -92,6 +92,7 @@ global_asm!(
     stop = const call::STOP,
     clock = const call::CLOCK,
     outdated = const clocks::OUTDATED,
+    whole_seconds = const clocks::WHOLE_SECONDS,
     clock_gettime = const libc::SYS_clock_gettime,
     gettimeofday = const libc::SYS_gettimeofday,
 );

@@ -27,6 +27,7 @@ pub(crate) type Welcome = Result<Description, String>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Description {
+    pub(crate) node: u32,
     pub(crate) cpus: u32,
     pub(crate) processor: Processor,
 }
@@ -64,6 +65,8 @@ pub(crate) enum Order {
         fixed: Option<Range<usize>>,
         changes: Vec<(Range<usize>, i32)>,
     },
+    /// Says that another rank uses the same node. It precedes the first thread.
+    ShareNode,
     /// Keeps all threads out of the program until `Resume`.
     Pause,
     Resume,

@@ -375,9 +375,6 @@ fn time(call: &Call) -> Option<Vec<Parameter>> {
         SYS_gettimeofday => vec![output::<timeval>(), output::<kernel::timezone>()],
         SYS_settimeofday => vec![input::<timeval>(), input::<kernel::timezone>()],
         // The vDSO answers with the precise clock, behind which the coarse one would seem to run backwards.
-        SYS_clock_gettime if call.arguments[0] as c_int == CLOCK_REALTIME_COARSE => {
-            vec![Replaced(CLOCK_REALTIME as usize), output::<timespec>()]
-        }
         SYS_clock_gettime if call.arguments[0] as c_int == CLOCK_MONOTONIC_COARSE => {
             vec![Replaced(CLOCK_MONOTONIC as usize), output::<timespec>()]
         }

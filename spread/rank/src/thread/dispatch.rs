@@ -54,7 +54,7 @@ impl Thread {
         let done = |()| 0;
         match request.number {
             call::BOARD..=call::FAIL => self.answer_library(request),
-            call::CLOCK => Ok(clocks::estimate(first as i32) as usize),
+            call::CLOCK => Ok(clocks::read_for_program(first as i64) as usize),
             SYS_futex => self.futex(request),
             SYS_sched_yield => request.make(),
             _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),

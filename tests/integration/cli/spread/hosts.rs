@@ -133,9 +133,15 @@ impl Hosts {
 
     /// Starts `PREFIX scifs spread ARGUMENTS` on both hosts.
     pub(super) fn launch(&self, prefix: &str, arguments: &str) -> [ChildGuard; 2] {
+        self.launch_on([0, 1], prefix, arguments)
+    }
+
+    /// Works like [`Self::launch`], but takes the host of each rank.
+    pub(super) fn launch_on(&self, hosts: [usize; 2], prefix: &str, arguments: &str) -> [ChildGuard; 2] {
         [0, 1].map(|rank| {
             let site = format!("--mount /tmp/dsm --job test --size 2 --rank {rank}");
-            let mut launcher = self.command(rank, &format!("{prefix} scifs spread {site} {arguments}"));
+            let mut launcher =
+                self.command(hosts[rank], &format!("{prefix} scifs spread {site} {arguments}"));
             // The sandbox prints these files if the test fails.
             let log = |name: &str| File::create(self.sandbox.path(&format!("{name}{rank}.log"))).unwrap();
             launcher.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).process_group(0);

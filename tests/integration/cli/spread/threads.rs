@@ -224,6 +224,23 @@ fn clock_of_a_stalled_rank_is_not_behind_that_of_another_thread() {
 }
 
 #[test]
+fn clocks_of_ranks_that_share_a_node_are_in_order() {
+    let hosts = with_threads(Hosts::new("shared-node"));
+    let launchers =
+        hosts.launch_on([0, 0], "", &format!("{SPREAD} threads clock_keeps_up_with_another_thread"));
+    assert_eq!(hosts.finish(launchers, 0).stdout, "ok clock_keeps_up_with_another_thread\n");
+}
+
+#[test]
+fn time_is_not_ahead_of_the_clock_that_stamps_files() {
+    let hosts = with_threads(Hosts::new("seconds"));
+    for options in [SPREAD, REMOTE] {
+        let printed = hosts.run(&format!("{options} threads seconds_are_not_ahead_of_the_kernel"), 0);
+        assert_eq!(printed.stdout, "ok seconds_are_not_ahead_of_the_kernel\n");
+    }
+}
+
+#[test]
 fn program_that_drops_privileges_loses_the_other_ranks() {
     let hosts = with_threads(Hosts::of_root("privileges"));
     let warning = ["scifs spread: ", "changed its privileges"];
