@@ -54,7 +54,7 @@ create_login_host() {
     ldconfig -X
     # The user may be unable to reach the originals.
     cp "$binaries"/{scifs,libscifs.so,libscifs_jvm.so,libscifs_preload.so} "$SCIFS_JVM_JAR" $work/bin
-    cp "$binaries"/{scifs-omp-rank,libscifs_gomp.so} $work/bin
+    cp "$binaries"/{scifs-spread-rank,libscifs_spread_preload.so} $work/bin
     gcc -O2 -fopenmp "$(dirname "$0")/../examples/openmp/primes.c" -o $work/bin/primes
     cp "$classes"/Job*.class $home
     mount --bind "$jdk" $work/jdk

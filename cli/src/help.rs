@@ -189,8 +189,10 @@ SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads 
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
 SCIFS_JVM_LEARN    0 stops scifs java from keeping threads that communicate a lot on rank 0
-SCIFS_OMP_LIBRARY  overrides the path of the library that scifs spread loads (libscifs_gomp.so)
-SCIFS_OMP_PROCESS  overrides the path of the program that runs its ranks (scifs-omp-rank)
+SCIFS_SPREAD_LIBRARY
+                   overrides the path of the library of scifs spread (libscifs_spread_preload.so)
+SCIFS_SPREAD_PROCESS
+                   overrides the path of the program that runs its ranks (scifs-spread-rank)
 SCIFS_OWN_OPENMP   1 makes a program under scifs spread use its own OpenMP runtime
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";

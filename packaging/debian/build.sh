@@ -39,6 +39,6 @@ dpkg-shlibdeps $binaries
 dpkg-gencontrol -P$tree
 (cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +
-chmod 755 $tree/usr/bin/scifs $tree/usr/lib/scifs/scifs-omp-rank
+chmod 755 $tree/usr/bin/scifs $tree/usr/lib/scifs/scifs-spread-rank
 install -m 755 "$here/postinst" $tree/DEBIAN
 dpkg-deb --root-owner-group --build $tree "$out"

@@ -144,7 +144,8 @@ def home(tmp_path_factory):
     home = tmp_path_factory.mktemp("home")
     built = Path(os.environ["SCIFS_BINARY"]).parent
     (home / "scifs").mkdir()
-    for name in ["scifs", "scifs-omp-rank", "libscifs.so", "libscifs_gomp.so", "libscifs_jvm.so"]:
+    spread = ["scifs-spread-rank", "libscifs_spread_preload.so"]
+    for name in ["scifs", "libscifs.so", "libscifs_jvm.so", *spread]:
         shutil.copy(built / name, home / "scifs")
     shutil.copy(os.environ["SCIFS_JVM_JAR"], home / "scifs/scifs-jvm.jar")
     subprocess.run(["gcc", "-O1", "-fopenmp", "-o", home / "team", HERE / "team.c"], check=True)

@@ -50,7 +50,6 @@ enum Benchmark {
     /// Block device exports, compared with the memory plugin of nbdkit
     Nbd,
     /// Threaded, OpenMP and Java applications on two nodes, compared with one and two local CPUs; takes hours
-    #[value(alias = "omp")]
     SpeedUp,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,

@@ -48,8 +48,8 @@ pub(crate) const PRODUCTS: [&str; 8] = [
     "-pscifs-client",
     "-pscifs-jvm",
     "-pscifs-nbd",
-    "-pscifs-gomp",
-    "-pscifs-omp-rank",
+    "-pscifs-spread-preload",
+    "-pscifs-spread-rank",
 ];
 
 /// Builds the command, the libraries and the Rust example, passing `more` on to Cargo.

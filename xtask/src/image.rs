@@ -24,8 +24,8 @@ const PRODUCTS: [(&str, &str); 5] = [
     ("scifs", "usr/bin"),
     ("libscifs.so", "usr/lib"),
     ("libscifs_preload.so", "usr/lib"),
-    ("libscifs_gomp.so", "usr/lib"),
-    ("scifs-omp-rank", "usr/lib"),
+    ("libscifs_spread_preload.so", "usr/lib"),
+    ("scifs-spread-rank", "usr/lib"),
 ];
 
 const BUSYBOX: &str = "/bin/busybox";

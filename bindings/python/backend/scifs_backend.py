@@ -31,8 +31,8 @@ PLACES = {
     "libscifs.so": "data/lib/scifs",
     "libscifs_jvm.so": "data/lib/scifs",
     "libscifs_nbd.so": "data/lib/scifs",
-    "libscifs_gomp.so": "data/lib/scifs",
-    "scifs-omp-rank": "data/lib/scifs",
+    "libscifs_spread_preload.so": "data/lib/scifs",
+    "scifs-spread-rank": "data/lib/scifs",
 }
 JAR_PLACE = "data/share/java"
 
@@ -72,7 +72,7 @@ def _products(settings: Mapping[str, Any]) -> dict[str, Path]:
     if not shutil.which("cargo"):
         sys.exit("cannot find cargo; install Rust with rustup, or install the wheel of cargo xtask package")
     command = ["cargo", "build", "--locked", "--release", "-pscifs-cli", "-pscifs-preload", "-pscifs-c"]
-    command += ["-pscifs-jvm", "-pscifs-nbd", "-pscifs-gomp", "-pscifs-omp-rank"]
+    command += ["-pscifs-jvm", "-pscifs-nbd", "-pscifs-spread-preload", "-pscifs-spread-rank"]
     output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], text=True)
     # Only Cargo knows its target directory.
     messages = (json.loads(line) for line in output.splitlines() if line.startswith("{"))

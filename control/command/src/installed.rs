@@ -19,10 +19,12 @@ pub const PRELOAD: Part = Part { name: "libscifs_preload.so", variable: "SCIFS_P
 pub const NBD_PLUGIN: Part = Part { name: "libscifs_nbd.so", variable: "SCIFS_NBD_PLUGIN" };
 pub const JVM_JAR: Part = Part { name: "scifs-jvm.jar", variable: "SCIFS_JVM_JAR" };
 pub const JVM_LIBRARY: Part = Part { name: "libscifs_jvm.so", variable: "SCIFS_JVM_LIBRARY" };
-pub const OMP_LIBRARY: Part = Part { name: "libscifs_gomp.so", variable: "SCIFS_OMP_LIBRARY" };
-pub const OMP_PROCESS: Part = Part { name: "scifs-omp-rank", variable: "SCIFS_OMP_PROCESS" };
+pub const SPREAD_LIBRARY: Part =
+    Part { name: "libscifs_spread_preload.so", variable: "SCIFS_SPREAD_LIBRARY" };
+pub const SPREAD_PROCESS: Part = Part { name: "scifs-spread-rank", variable: "SCIFS_SPREAD_PROCESS" };
 
-pub const PARTS: [Part; 7] = [LIBSCIFS, PRELOAD, NBD_PLUGIN, JVM_JAR, JVM_LIBRARY, OMP_LIBRARY, OMP_PROCESS];
+pub const PARTS: [Part; 7] =
+    [LIBSCIFS, PRELOAD, NBD_PLUGIN, JVM_JAR, JVM_LIBRARY, SPREAD_LIBRARY, SPREAD_PROCESS];
 
 impl Part {
     /// Returns the real path of the file. The error lists the paths that were tried.

@@ -30,7 +30,7 @@ pub fn file_bytes(memory_bytes: u64) -> u64 {
 }
 
 /// The environment variable that has the [`Settings`] of a rank in JSON. The program does not see it.
-pub const SETTINGS_VARIABLE: &str = "SCIFS_OMP_RANK";
+pub const SETTINGS_VARIABLE: &str = "SCIFS_SPREAD_SETTINGS";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settings {
@@ -79,7 +79,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Options {
     pub program: PathBuf,
-    /// The path of `libscifs_gomp.so`.
+    /// The path of `libscifs_spread_preload.so`.
     pub library: PathBuf,
     pub threads: Option<u32>,
     pub distribution: Distribution,

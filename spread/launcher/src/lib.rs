@@ -19,7 +19,9 @@ use scifs_jobs::hosts::{self, Needs, Ranks};
 use scifs_jobs::runtime::{self, Job, Rank, Runtime};
 use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters};
-use scifs_omp_abi::{Distribution, KEY_BYTES, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes};
+use scifs_spread_abi::{
+    Distribution, KEY_BYTES, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes,
+};
 use serde::{Deserialize, Serialize};
 
 /// Run the threads of any program on several machines
@@ -92,10 +94,12 @@ enum SpreadError {
     #[error("cannot run {0}: there is no such program, or it is not executable; check its name and PATH")]
     NoProgram(PathBuf),
     #[error(
-        "cannot find {name} (tried {paths}); build it with `cargo build -p scifs-gomp -p scifs-omp-rank`, \
-         or set {variable}"
+        "cannot find {name} (tried {paths}); build it with \
+         `cargo build -p scifs-spread-preload -p scifs-spread-rank`, or set {variable}"
     )]
     NotInstalled { name: &'static str, paths: String, variable: &'static str },
+    #[error("{old} is no longer read; unset it, and set {new} instead")]
+    RenamedVariable { old: &'static str, new: &'static str },
     #[error("the loader cannot preload {0}; install SciFS in a path without spaces and colons")]
     LibraryPath(PathBuf),
     #[error("a job can have at most {RANKS_MAX} ranks; start one on each machine")]
@@ -110,14 +114,14 @@ impl CommandError for SpreadError {
     fn exit(&self) -> Exit {
         match self {
             Self::NotInstalled { .. } | Self::LibraryPath(_) | Self::Limit { .. } => Exit::System,
-            Self::NoProgram(_) | Self::TooManyRanks => Exit::Usage,
+            Self::NoProgram(_) | Self::RenamedVariable { .. } | Self::TooManyRanks => Exit::Usage,
         }
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Spread {
-    /// The path of `scifs-omp-rank`.
+    /// The path of `scifs-spread-rank`.
     executable: PathBuf,
     command: Vec<OsString>,
     options: Options,
@@ -171,11 +175,12 @@ impl Runtime for Spread {
 
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
+    reject_renamed_variables()?;
     if args.site.has_hosts() {
         // These mistakes need no login to be found.
         find_program(&args.command[0])?;
-        find_part(installed::OMP_LIBRARY)?;
-        find_part(installed::OMP_PROCESS)?;
+        find_part(installed::SPREAD_LIBRARY)?;
+        find_part(installed::SPREAD_PROCESS)?;
         let arguments = std::env::args_os().skip(1).collect();
         return hosts::run(
             &args.site,
@@ -192,7 +197,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
     let mut options = Options {
         // The other ranks find the code in shared memory, and only call themselves after the program.
         program: if job.first_rank() == 0 { find_program(name)? } else { name.into() },
-        library: find_part(installed::OMP_LIBRARY)?,
+        library: find_part(installed::SPREAD_LIBRARY)?,
         threads: args.threads,
         distribution: args.distribute,
         prints_profile: args.profile,
@@ -208,7 +213,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         File::create(path).context("create", path)?;
         options.profile_json = Some(std::path::absolute(path).context("resolve", path)?);
     }
-    let executable = find_part(installed::OMP_PROCESS)?;
+    let executable = find_part(installed::SPREAD_PROCESS)?;
     let ending =
         runtime::run(&job, &Spread { executable, command: args.command.clone(), options }, clusters)?;
     std::process::exit(ending.code.into())
@@ -217,6 +222,19 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
 /// Runs the coordinator of the parent process's job.
 pub fn coordinate(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     runtime::coordinate::<Spread>(clusters)
+}
+
+/// Fails if a variable has the name that release 0.3 documented. The job would run with other files than the
+/// user has asked for.
+fn reject_renamed_variables() -> Result<(), SpreadError> {
+    let renamed =
+        [("SCIFS_OMP_LIBRARY", installed::SPREAD_LIBRARY), ("SCIFS_OMP_PROCESS", installed::SPREAD_PROCESS)];
+    for (old, part) in renamed {
+        if std::env::var_os(old).is_some() {
+            return Err(SpreadError::RenamedVariable { old, new: part.variable });
+        }
+    }
+    Ok(())
 }
 
 fn find_program(name: &OsStr) -> Result<PathBuf, SpreadError> {

@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 
 use rustix::io::{Errno, Result};
 use rustix::thread::futex;
-use scifs_omp_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
+use scifs_spread_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 

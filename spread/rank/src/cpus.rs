@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::sync::Mutex;
 
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::Settings;
+use scifs_spread_abi::Settings;
 
 use crate::cpu::{self, Call};
 use crate::{lock, memory};

@@ -13,7 +13,7 @@ use object::{
     Import, LittleEndian, Object, ObjectSection, ObjectSegment, ObjectSymbol, ObjectSymbolTable,
     RelocationTarget, SymbolKind, elf,
 };
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 /// A word of a module, and the value that it has in the file.
 #[derive(Clone, Copy, Debug)]

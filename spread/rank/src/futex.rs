@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::RANKS_MAX;
+use scifs_spread_abi::RANKS_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::clocks::{self, SECOND};

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{self, Shutdown};
 use rustix::process::{self, Pid, PidfdFlags, Signal, WaitOptions};
-use scifs_omp_abi::Settings;
+use scifs_spread_abi::Settings;
 
 use crate::link::{GREETING_BYTES, Greeted, Key};
 use crate::remote;

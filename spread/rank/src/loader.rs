@@ -17,7 +17,7 @@ use object::{LittleEndian, Object, ObjectKind, elf};
 use rustix::fs::{Access, AtFlags, CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use scifs_client::program::ProgramKind;
-use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
+use scifs_spread_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
 use zerocopy::IntoBytes;
 
 use crate::cpu::{Call, Context};

@@ -50,7 +50,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use scifs_omp_abi::{LOCAL_GATE, SETTINGS_VARIABLE, Settings};
+use scifs_spread_abi::{LOCAL_GATE, SETTINGS_VARIABLE, Settings};
 
 use crate::loader::Program;
 use crate::process::Process;

@@ -1,5 +1,5 @@
-//! The barriers of [`call::MEET`](scifs_omp_abi::call::MEET). They are on rank 0 and move no page, so a party
-//! on another rank passes one in a single round trip.
+//! The barriers of [`call::MEET`](scifs_spread_abi::call::MEET). They are on rank 0 and move no page, so a
+//! party on another rank passes one in a single round trip.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::RANKS_MAX;
+use scifs_spread_abi::RANKS_MAX;
 
 use crate::cpu::{self, Call};
 use crate::lock;

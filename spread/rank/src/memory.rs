@@ -23,7 +23,7 @@ use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, XattrFlags};
 use rustix::io::{Errno, Result, retry_on_intr};
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags};
 use rustix::process::{Resource, getrlimit};
-use scifs_omp_abi::{Board, HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::{Board, HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::report::{self, OrFail};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use scifs_omp_abi::Settings;
+use scifs_spread_abi::Settings;
 
 use crate::clocks::{self, Readings};
 use crate::cpu;

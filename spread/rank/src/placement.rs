@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use scifs_omp_abi::{Distribution, REGIONS_MAX, Settings};
+use scifs_spread_abi::{Distribution, REGIONS_MAX, Settings};
 use scifs_spread_policy::{Interval, Move, Phase, Policy, Sample, ThreadId};
 
 use crate::clocks::{self, SECOND, seconds};

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, OnceLock};
 use std::thread::JoinHandle;
 
-use scifs_omp_abi::{Cluster, KEY_BYTES, Settings, file_bytes};
+use scifs_spread_abi::{Cluster, KEY_BYTES, Settings, file_bytes};
 
 use crate::clocks::{self, seconds};
 use crate::cpu::{self, Call};

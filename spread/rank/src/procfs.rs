@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::{DupFlags, Errno};
-use scifs_omp_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::IntoBytes;
 
 use crate::cpu::{self, Call};

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use scifs_omp_abi::{PAGE_BYTES, Settings};
+use scifs_spread_abi::{PAGE_BYTES, Settings};
 use scifs_spread_policy::Interval;
 use serde::{Deserialize, Serialize};
 

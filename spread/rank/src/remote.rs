@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, mpsc};
 
 use rustix::io::Errno;
-use scifs_omp_abi::{PAGE_BYTES, Settings, call};
+use scifs_spread_abi::{PAGE_BYTES, Settings, call};
 use scifs_spread_policy::ThreadId;
 
 use crate::clocks::{self, Follower};

@@ -8,7 +8,7 @@
 
 use std::arch::global_asm;
 
-use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, call};
+use scifs_spread_abi::{HOME_GATE, PAGE_BYTES, call};
 
 use crate::{clocks, cpu};
 

@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::{Args, Check, Outcome, Status};
 
-const COLUMNS: [&str; 9] = ["host", "cpus", "system", "fuse", "omp", "java", "network", "round trip", "rate"];
+const COLUMNS: [&str; 9] =
+    ["host", "cpus", "system", "fuse", "spread", "java", "network", "round trip", "rate"];
 const EVERY_JOB: &str = "every job";
 
 #[derive(Serialize)]
@@ -35,7 +36,7 @@ impl Row {
             report.start.map(|step| step.map(|release| format!("Linux {release}"))),
         );
         add("fuse", EVERY_JOB, true, report.mount.map(passed));
-        add("omp", "scifs spread", require.contains(&Check::Userfaultfd), report.native_job.map(passed));
+        add("spread", "scifs spread", require.contains(&Check::Userfaultfd), report.native_job.map(passed));
         add(
             "java",
             "scifs java",

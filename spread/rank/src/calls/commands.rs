@@ -7,7 +7,7 @@ use std::mem::offset_of;
 use libc::{c_int, c_ulong, c_ushort, sock_filter, sock_fprog};
 use linux_raw_sys::general as kernel;
 use rustix::io::Errno;
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use super::parameter::Parameter::{Counted, Flat, Replaced, Text, Value};
 use super::parameter::{

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use libc::{iovec, mmsghdr, msghdr, pollfd, sockaddr_storage};
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::mirror::{self, Allocator, Buffer, Mirror};

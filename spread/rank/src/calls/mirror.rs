@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use memmap2::{Advice, MmapMut, MmapOptions};
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 
 use crate::cpu::Call;
 use crate::memory;

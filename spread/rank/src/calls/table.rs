@@ -11,7 +11,7 @@ use std::mem::offset_of;
 use libc::*;
 use linux_raw_sys::general as kernel;
 use rustix::io::Errno;
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use super::parameter::Parameter::{
     Counted, Data, Flat, Message, Messages, Path, Replaced, Signals, Text, Value, Vector,

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use rangemap::RangeSet;
 use rustix::rand::{GetRandomFlags, getrandom};
-use scifs_omp_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 
 use crate::cpu::Call;
 use crate::memory::{self, EXTENT_BYTES};

@@ -20,7 +20,7 @@ pub(crate) use pages::WRITABLE;
 use rangemap::{RangeMap, RangeSet};
 use rustix::io::Result;
 use rustix::process::{Resource, getrlimit};
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
 use crate::memory;

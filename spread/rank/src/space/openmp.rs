@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use super::pages::Pages;
 use crate::elf::{Elf, Word};
@@ -82,7 +82,7 @@ pub(super) struct Replacement {
 
 impl Replacement {
     pub(super) fn new(library: &Path) -> Self {
-        let elf = Elf::open(library).ok_or(library.display()).or_fail("read the OpenMP library");
+        let elf = Elf::open(library).ok_or(library.display()).or_fail("read the preloaded library");
         let is_openmp = |name: &[u8]| name.starts_with(b"GOMP_") || name.starts_with(b"omp_");
         let symbol_offsets: BTreeMap<_, _> =
             elf.exports().into_iter().filter(|(name, _)| is_openmp(name)).collect();
@@ -139,6 +139,10 @@ impl Replacement {
     }
 
     fn obstacle(&self, elf: &Elf) -> Option<Obstacle> {
+        // A program may map the library once more, for example to read its symbols for a backtrace.
+        if elf.path == self.library {
+            return None;
+        }
         // Python's wheels bring copies with names such as libgomp-a34b3233.so.1.
         let is_libgomp = elf.path.file_name().is_some_and(|name| name.to_string_lossy().contains("gomp"));
         if !elf.has_sections() {
@@ -183,6 +187,6 @@ impl Replacement {
         let mut fields = self.symbol_offsets.values().map(|offset| start + offset + SECTION_OFFSET);
         pages
             .with_access(&table, || fields.try_for_each(|field| memory::write(field, &UNDEFINED)))
-            .or_fail("withdraw the OpenMP library");
+            .or_fail("withdraw the library's OpenMP functions");
     }
 }

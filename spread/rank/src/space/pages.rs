@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use rangemap::{RangeMap, RangeSet};
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use super::layout::overlap;
 use crate::cpu::Call;

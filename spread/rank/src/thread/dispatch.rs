@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 #[allow(clippy::wildcard_imports)]
 use libc::*;
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::{PAGE_BYTES, call};
+use scifs_spread_abi::{PAGE_BYTES, call};
 
 use super::Thread;
 use super::pause::Pause;

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::io::{Errno, FdFlags, Result, fcntl_setfd};
 use rustix::process::{Resource, getrlimit};
 use scifs_client::sys::duplicate_at_high_number;
-use scifs_omp_abi::{SETTINGS_VARIABLE, Settings};
+use scifs_spread_abi::{SETTINGS_VARIABLE, Settings};
 
 use super::Thread;
 use crate::calls::Copies;

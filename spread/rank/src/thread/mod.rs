@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::Errno;
-use scifs_omp_abi::PAGE_BYTES;
+use scifs_spread_abi::PAGE_BYTES;
 
 use crate::calls::{Buffer, Copies};
 use crate::cpu::{self, Call, Context, RESTART, Signal, Stop};

@@ -59,7 +59,8 @@ impl Hosts {
     fn start(test: &str, memory: [&str; 2], login: &'static str) -> Self {
         let sandbox = Sandbox::new(&format!("spread-{test}"));
         // The user may be unable to read the build directory.
-        let products = ["scifs", "scifs-omp-rank", "libscifs_gomp.so"].map(|name| libraries().join(name));
+        let products =
+            ["scifs", "scifs-spread-rank", "libscifs_spread_preload.so"].map(|name| libraries().join(name));
         run(Command::new("cp").args(products).arg(sandbox.mkdir("bin"))).unwrap();
         sandbox.file("secret", b"only these two hosts are on this network", 0o600);
         let mut script = Command::new(FIXTURE);

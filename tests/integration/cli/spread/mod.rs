@@ -189,6 +189,16 @@ fn static_and_musl_programs_are_loaded_as_by_the_kernel() {
 }
 
 #[test]
+fn variables_with_their_former_names_are_refused() {
+    let sandbox = scifs_harness::Sandbox::new("spread-variables");
+    for part in ["LIBRARY", "PROCESS"] {
+        let mut job = sandbox.command(&["spread", "--nodes", "1", "--", "true"]);
+        let error = scifs_harness::run(job.env(format!("SCIFS_OMP_{part}"), "/elsewhere")).unwrap_err();
+        assert!(error.to_string().contains(&format!("set SCIFS_SPREAD_{part} instead")), "{error}");
+    }
+}
+
+#[test]
 fn program_for_another_architecture_is_refused() {
     let hosts = Hosts::new("foreign");
     hosts.sandbox.file("bin/foreign", b"\x7fELF\x01\x01", 0o755);

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use isolation::{ARENA_BYTES, Isolator, Site};
 use scifs_heap::ThreadHeap;
-use scifs_omp_abi::{OwnPage, PAGE_BYTES};
+use scifs_spread_abi::{OwnPage, PAGE_BYTES};
 
 use crate::sys::{self, ExitHook, Original};
 

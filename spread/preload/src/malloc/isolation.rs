@@ -11,7 +11,7 @@ use std::ptr;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicUsize};
 
-use scifs_omp_abi::{OwnPage, PAGE_BYTES};
+use scifs_spread_abi::{OwnPage, PAGE_BYTES};
 
 pub(super) const ARENA_BYTES: usize = 32 << 20;
 /// The arena takes at most one such part of the cluster's memory.

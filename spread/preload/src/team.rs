@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use scifs_omp_abi::{OwnPage, call};
+use scifs_spread_abi::{OwnPage, call};
 
 use crate::sync::{Barrier, Event, Lock};
 use crate::sys;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicPtr, AtomicU32};
 use std::time::Duration;
 use std::{io, ptr};
 
-use scifs_omp_abi::{Board, LOCAL_GATE, call};
+use scifs_spread_abi::{Board, LOCAL_GATE, call};
 
 /// Makes one of the calls in [`call`].
 pub(crate) fn ask_rank(number: i64, given: &[usize]) -> usize {
@@ -28,7 +28,7 @@ pub(crate) fn board() -> &'static Board {
     BOARD.get_or_init(|| {
         let address = ask_rank(call::BOARD, &[]);
         if address == usize::MAX {
-            eprintln!("libscifs_gomp.so works only in a program that `scifs spread` has started");
+            eprintln!("libscifs_spread_preload.so works only in a program that `scifs spread` has started");
             std::process::abort();
         }
         // SAFETY: the rank keeps a board at this address.

@@ -2,7 +2,7 @@
 
 use std::ffi::{c_int, c_void};
 
-use scifs_omp_abi::sites::{CALLERS_MAX, Callers};
+use scifs_spread_abi::sites::{CALLERS_MAX, Callers};
 
 /// The values of `_Unwind_Reason_Code` that continue and end a backtrace.
 const CONTINUE: c_int = 0;

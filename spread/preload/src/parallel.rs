@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, LazyLock, mpsc};
 use std::thread::{self, JoinHandle};
 
-use scifs_omp_abi::{OwnPage, PAGE_BYTES, REGIONS_MAX, call};
+use scifs_spread_abi::{OwnPage, PAGE_BYTES, REGIONS_MAX, call};
 
 use crate::controls::{Controls, ENVIRONMENT};
 use crate::frame::{self, Frame, Nesting};

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicPtr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use scifs_omp_abi::OwnPage;
+use scifs_spread_abi::OwnPage;
 
 use super::loops::provide_scratch;
 use crate::loops::Work;
