@@ -10,9 +10,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{self, Shutdown};
 use rustix::process::{self, Pid, PidfdFlags, Signal, WaitOptions};
+use scifs_channel::{GREETING_BYTES, Greeted};
 use scifs_spread_abi::Settings;
 
-use crate::link::{GREETING_BYTES, Greeted, Key};
+use crate::link::{Key, Link};
 use crate::remote;
 use crate::report::{self, OrFail};
 use crate::wire::{Hello, Reply};
@@ -141,7 +142,7 @@ impl Listener<'_> {
     }
 
     fn work(&mut self, greeted: Greeted, stream: TcpStream) -> std::io::Result<()> {
-        let mut link = greeted.answer(stream)?;
+        let mut link = Link::answer(greeted, stream)?;
         let hello = link.receiver.receive()?;
         let socket = self.socket.take();
         match hello {

@@ -345,7 +345,8 @@ fn strangers_and_stale_invitations_neither_learn_anything_nor_disturb_the_job() 
 
     let _silent = TcpStream::connect(&address).unwrap();
     let mut stranger = TcpStream::connect(&address).unwrap();
-    stranger.write_all(&[&[0, 48], &[7; 48][..]].concat()).unwrap();
+    // This is as long as the first message of the handshake.
+    stranger.write_all(&[7; 48]).unwrap();
     assert_eq!(stranger.read(&mut [0]).unwrap(), 0);
 
     forged["key"] = [0; 32].as_slice().into();
