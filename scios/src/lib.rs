@@ -9,10 +9,12 @@
 //! - [`timer`]: deadlines and background tasks.
 //! - [`priority`]: real-time scheduling for the threads that move pages.
 //! - [`metrics`], [`logging`]: observability.
+//! - [`failpoint`]: lets tests expel a node without waiting for the failure timeout.
 //! - [`limits`]: the named bounds of this crate.
 
 pub mod auth;
 pub mod cluster;
+pub mod failpoint;
 pub mod ids;
 pub mod limits;
 pub mod logging;

@@ -27,6 +27,7 @@ impl Nanos {
     pub fn monotonic() -> Self {
         let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Self((t.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(t.tv_nsec as u64))
+            + crate::failpoint::skipped_time()
     }
 }
 

@@ -6,6 +6,7 @@ mod dev;
 mod doctor;
 mod drain;
 mod exec;
+mod expel;
 mod heap;
 mod hot;
 mod leave;
@@ -80,6 +81,9 @@ pub enum Command {
     /// Print the JAVA_HOME that matches the JDK of a job's first host
     #[command(hide = true)]
     FindJdk(scifs_launcher::SearchArgs),
+    /// Expel a stopped or dead node of a test at once; this works only in debug builds
+    #[command(hide = true)]
+    Expel(expel::Args),
 }
 
 pub fn run(command: &Command) -> Result<(), CliError> {
@@ -114,6 +118,7 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::HostedNode(args) => scifs_jobs::hosted::run(args, detach),
         Command::HostHelper(args) => scifs_jobs::hosts::helper::run(args, detach),
         Command::FindJdk(args) => scifs_launcher::find_jdk(args),
+        Command::Expel(args) => expel::run(args),
         Command::JavaCoordinator => scifs_launcher::coordinate(&dev::DevClusters),
         Command::SpreadCoordinator => scifs_spread::coordinate(&dev::DevClusters),
     }

@@ -130,6 +130,11 @@ pub enum Input {
     Recover {
         cluster: Option<u64>,
     },
+    /// Makes a leader treat a member as timed out. Only the [failpoint](crate::failpoint) may cause this,
+    /// because it has ended the member's lease.
+    TimeOut {
+        member: NodeId,
+    },
     /// Ends the membership immediately, because the node's state can no longer be trusted.
     Abandon {
         why: String,

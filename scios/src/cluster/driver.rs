@@ -4,7 +4,7 @@
 //! performed outside that lock by one thread at a time. Watchers therefore see views in order and may call
 //! back into the driver.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -20,7 +20,7 @@ use super::status::Status;
 use crate::memory::SpillStatus;
 use crate::rpc::{Listener, Rpc};
 use crate::verbs::{ConnectError, DownReason, FabricError};
-use crate::{Nanos, NodeId};
+use crate::{Nanos, NodeId, failpoint};
 
 /// Observes membership changes. Called in order on receive threads, so it must not block.
 pub trait Watcher: Send + Sync + 'static {
@@ -72,6 +72,8 @@ pub struct ClusterNode<M: StateMachine> {
     /// The last proposal token issued, and the completions of proposals in flight.
     completions: Mutex<(u64, BTreeMap<u64, Completion>)>,
     watcher: Arc<dyn Watcher>,
+    /// The nodes whose connections the failpoint has closed.
+    silenced: Mutex<BTreeSet<NodeId>>,
 }
 
 impl<M: StateMachine> ClusterNode<M> {
@@ -89,6 +91,7 @@ impl<M: StateMachine> ClusterNode<M> {
             published: Published::default(),
             completions: Mutex::default(),
             watcher,
+            silenced: Mutex::default(),
         });
         rpc.receive(&node, |node, from, message: ClusterMessage, _| {
             node.feed(Input::Message { from, message })
@@ -301,10 +304,44 @@ impl<M: StateMachine> ClusterNode<M> {
         self.rpc.set_epoch(view.epoch);
         let before = std::mem::replace(&mut *self.view.write(), Arc::clone(&view));
         let gone: Vec<NodeId> = before.members().map(|m| m.id).filter(|id| !view.contains(*id)).collect();
-        for id in gone {
-            self.forget_if_gone(id);
+        for id in &gone {
+            self.forget_if_gone(*id);
         }
         self.watcher.on_view(&view);
+        if let Some(failpoint) = failpoint::Directory::get() {
+            for id in gone {
+                self.finish_forced_timeout(failpoint, id);
+            }
+        }
+    }
+
+    /// Imitates the silence of the members that a test wants to have expelled. Their connections time out
+    /// first, so that a stopped one does not find its removal in a socket's buffer when it continues.
+    fn force_timeouts(&self, failpoint: &failpoint::Directory) {
+        for member in failpoint.silent_nodes().into_iter().filter(|id| self.view().contains(*id)) {
+            self.silence(member);
+            if !self.with(|cluster| cluster.is_connected(member)) {
+                self.feed(Input::TimeOut { member });
+            }
+        }
+    }
+
+    /// Reports a removal to the test. The leader may have been faster than this node's `force_timeouts`.
+    fn finish_forced_timeout(&self, failpoint: &failpoint::Directory, removed: NodeId) {
+        if failpoint.silent_nodes().contains(&removed) {
+            self.silence(removed);
+        }
+        failpoint.note_removal(removed);
+    }
+
+    fn silence(&self, peer: NodeId) {
+        // Closing a connection again would make it linger for longer.
+        if !self.silenced.lock().insert(peer) {
+            return;
+        }
+        for endpoint in std::iter::once(&self.rpc).chain(self.rpc.lanes()) {
+            endpoint.fabric().disconnect(peer);
+        }
     }
 
     /// Drops a non-member's session and fails its pending calls. A connected peer keeps its session, so that
@@ -332,6 +369,9 @@ impl<M: StateMachine> Listener for ClusterNode<M> {
 
     fn tick(&self, now: Nanos) {
         self.feed(Input::Tick);
+        if let Some(failpoint) = failpoint::Directory::get() {
+            self.force_timeouts(failpoint);
+        }
         let until = Nanos(self.published.local_reads_until.load(Ordering::Acquire));
         if self.published.read_requested.swap(false, Ordering::Relaxed)
             && until < now + READ_LEASE_RENEWAL_MARGIN

@@ -62,6 +62,9 @@ impl Incarnation {
         let id = NodeId::random().map_err(NodeError::Random)?;
         let fabric = RelayedFabric::new(config.open_fabric(id, registry)?, registry);
         id.set_name(&config.name);
+        if let Some(failpoint) = crate::failpoint::Directory::get() {
+            failpoint.register(&config.name, id, config.failure_timeout);
+        }
         let rpc = Rpc::with_metrics(Arc::new(fabric.clone()), registry);
         let observer = Observer::new(number, fabric.clone(), to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);

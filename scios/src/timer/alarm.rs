@@ -10,7 +10,7 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use crate::Nanos;
+use crate::{Nanos, failpoint};
 
 #[derive(Debug)]
 pub struct Alarm {
@@ -31,7 +31,7 @@ impl Alarm {
             return Ok(());
         }
         // An expiration time of zero would disarm the timer.
-        let nanos = at.0.max(1);
+        let nanos = (at - failpoint::skipped_time()).0.max(1);
         let it_value =
             Timespec { tv_sec: (nanos / 1_000_000_000) as i64, tv_nsec: (nanos % 1_000_000_000) as i64 };
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::Nanos;
+use crate::{Nanos, failpoint};
 
 /// The kernel's default timer slack of 50 µs is about as long as the shortest timers.
 const SLACK_NS: u64 = 1_000;
@@ -87,7 +87,7 @@ impl<K: Copy + Ord> Shared<K> {
                 state.pending.pop_first();
                 return Some(key);
             }
-            self.changed.wait_for(&mut state, at.since(now));
+            self.changed.wait_for(&mut state, failpoint::limit_sleep(at.since(now)));
         }
         None
     }

@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     fn try_add(&mut self) -> Result<(), Error> {
-        let name = format!("n{}", self.nodes.len() + 1);
+        let name = name_of(self.nodes.len());
         let mut options = format!("{DEFAULT_OPTIONS},{}", self.options);
         if let Some(founder) = self.nodes.first() {
             options += &format!(",join={}", founder.address);
@@ -189,6 +189,24 @@ impl Cluster {
         self.nodes[node].kill();
     }
 
+    /// Expels a node that has been stopped or killed; see [`Sandbox::expel`].
+    #[track_caller]
+    pub fn expel(&self, node: usize) {
+        self.sandbox.expel(&name_of(node));
+    }
+
+    /// Expels a node while `operations` wait for it; see [`Sandbox::expel_during`].
+    pub fn expel_during<T>(&self, node: usize, operations: impl FnOnce() -> T) -> T {
+        self.sandbox.expel_during(&name_of(node), operations)
+    }
+
+    /// Kills a node and expels it.
+    #[track_caller]
+    pub fn crash(&mut self, node: usize) {
+        self.kill(node);
+        self.expel(node);
+    }
+
     /// Lazily unmounts a node, waits for its daemon and returns whether it exited successfully.
     #[track_caller]
     pub fn unmount(&mut self, node: usize) -> bool {
@@ -208,6 +226,10 @@ impl Cluster {
         }
         true
     }
+}
+
+fn name_of(node: usize) -> String {
+    format!("n{}", node + 1)
 }
 
 impl Drop for Cluster {

@@ -11,6 +11,7 @@
 mod built;
 mod cluster;
 mod daemon;
+mod expeller;
 mod janitor;
 mod mounts;
 pub mod process;

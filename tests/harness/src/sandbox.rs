@@ -6,17 +6,25 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::expeller::Expeller;
 use crate::janitor::Janitor;
 use crate::process::run_json;
 use crate::{Daemon, Error, assert_success, mounts, or_panic, scifs_program, signal};
 
 /// Little memory, an ephemeral port, and a failure timeout long enough for a loaded host.
 pub const NODE_OPTIONS: &str = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms=10000";
+
+/// The subdirectory through which `scifs expel` reaches the nodes.
+const FAILPOINT_DIR: &str = "failpoints";
+/// How long [`Sandbox::expel_during`] lets operations wait for the node. If they start later, the test covers
+/// less, but passes all the same.
+const EXPULSION_DELAY: Duration = Duration::from_millis(300);
 
 /// The time after which a test counts as hung.
 const TEST_LIFETIME: Duration = Duration::from_secs(900);
@@ -30,6 +38,7 @@ pub struct Sandbox {
     pub dir: PathBuf,
     program: PathBuf,
     janitor: Janitor,
+    expeller: Mutex<Expeller>,
     pub(crate) keeps_logs: bool,
 }
 
@@ -55,9 +64,13 @@ impl Sandbox {
             // Some tests access the mounts as another user.
             fs::set_permissions(&dir, Permissions::from_mode(0o755))?;
             fs::DirBuilder::new().mode(0o700).create(dir.path().join("run"))?;
+            let failpoints = dir.path().join(FAILPOINT_DIR);
+            fs::create_dir(&failpoints)?;
+            fs::set_permissions(&failpoints, Permissions::from_mode(0o777))?;
+            let expeller = Mutex::new(Expeller::start(scifs, &failpoints)?);
             let janitor = Janitor::start(dir.path(), lifetime)?;
             // `TempDir` would descend into live mounts, so `Drop` deletes the directory instead.
-            Ok(Self { dir: dir.keep(), program: scifs.into(), janitor, keeps_logs: false })
+            Ok(Self { dir: dir.keep(), program: scifs.into(), janitor, expeller, keeps_logs: false })
         };
         create().map_err(Error::io("create a temporary directory"))
     }
@@ -114,6 +127,7 @@ impl Sandbox {
         let mut command = Command::new(program);
         command.env("SCIFS_RUNTIME_DIR", self.runtime()).stdin(Stdio::null());
         command.env("SCIFS_VIOLATION_LOG", self.violation_log());
+        command.env("SCIFS_FAILPOINT_DIR", self.dir.join(FAILPOINT_DIR));
         command
     }
 
@@ -220,6 +234,34 @@ impl Sandbox {
     /// Returns the PID of a node, even if it is stopped.
     pub fn pid(&self, node: &str) -> Option<u32> {
         listener_of(&self.socket(node))
+    }
+
+    /// Makes the failure timeout pass for a node that has been stopped or killed, and for no other. Returns
+    /// when the cluster has removed it, which some members may learn later. This needs a debug build.
+    #[track_caller]
+    pub fn expel(&self, node: &str) {
+        let result = self.expeller.lock().unwrap_or_else(PoisonError::into_inner).expel(node);
+        or_panic(result.map_err(Error::io(format!("expel {node}"))));
+    }
+
+    /// Calls [`Self::expel`] while `operations` wait for the node, and returns when both have finished.
+    pub fn expel_during<T>(&self, node: &str, operations: impl FnOnce() -> T) -> T {
+        std::thread::scope(|scope| {
+            // Dropping the sender ends the delay early.
+            let (_running, finished) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                let _ = finished.recv_timeout(EXPULSION_DELAY);
+                self.expel(node);
+            });
+            operations()
+        })
+    }
+
+    /// Kills a node that runs in the background, and expels it.
+    #[track_caller]
+    pub fn crash(&self, node: &str) {
+        signal(self.pid(node).expect("the node is running"), Signal::KILL);
+        self.expel(node);
     }
 
     fn print_logs(&self) {

@@ -126,4 +126,9 @@ impl Mappers {
             }
         }
     }
+
+    /// Returns whether the last scan has decided for each process whether to suspend it.
+    pub(super) fn are_all_known(&self) -> bool {
+        self.processes.values().all(|it| it.is_mapper.is_some() || it.blocked_scans >= BLOCKED_SCANS_MAX)
+    }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 use scifs_abi::packets;
-use scios::Nanos;
+use scios::{Nanos, failpoint};
 
 pub use self::heartbeat::send_deadlines;
 use self::mappers::Mappers;
@@ -39,6 +39,9 @@ pub struct Suspender {
 
 impl Suspender {
     pub fn new(daemon: Pid, minor: u32, purger: Purger) -> Self {
+        if let Some(failpoint) = failpoint::Directory::get() {
+            failpoint.use_clock_of(daemon.as_raw_pid().cast_unsigned());
+        }
         Self { daemon, minor, deadline: Nanos::MAX, mappers: None, purger }
     }
 
@@ -51,13 +54,18 @@ impl Suspender {
             self.deadline = Nanos(u64::from_ne_bytes(bytes));
         }
         if now < self.deadline {
+            failpoint::set_processes_running(true);
             self.mappers = None;
             return self.deadline.since(now).min(heartbeat::INTERVAL_MAX);
         }
         if self.mappers.is_none() {
             self.purger.drop_attributes();
         }
-        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
+        let mappers = self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor));
+        mappers.suspend();
+        if mappers.are_all_known() {
+            failpoint::set_processes_running(false);
+        }
         SCAN_INTERVAL
     }
 }

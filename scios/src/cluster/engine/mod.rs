@@ -162,6 +162,12 @@ impl<M: StateMachine> Cluster<M> {
                 return Ok(lifecycle.leave(cx, replica.view(), lease, proposals, handed_over_at));
             }
             Input::Recover { cluster } => self.recovery.start(cx.now(), cluster),
+            Input::TimeOut { member } => {
+                if raft.as_ref().is_some_and(RaftNode::is_leader) {
+                    self.detector.force_timeout(member);
+                    self.reconcile.request();
+                }
+            }
             Input::Abandon { why } => return Ok(lifecycle.abandon(&why)),
         }
         Ok(None)

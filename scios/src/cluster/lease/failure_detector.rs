@@ -18,7 +18,9 @@ pub(crate) struct FailureDetector {
     partitions: PartitionReports,
     /// The members that are being ignored to resolve a partial partition.
     victims: BTreeSet<NodeId>,
-    /// No member times out before this.
+    /// The members that count as timed out, whatever their silence and the grace period.
+    forced: BTreeSet<NodeId>,
+    /// No other member times out before this.
     grace_until: Nanos,
 }
 
@@ -57,6 +59,7 @@ impl FailureDetector {
                 self.by_age.remove(&(seen, *id));
             }
             self.removing.remove(id);
+            self.forced.remove(id);
         }
         removed
     }
@@ -64,6 +67,13 @@ impl FailureDetector {
     /// Restarts the grace period after a stall of this node, during which it could not receive anything.
     pub(crate) fn on_local_stall(&mut self, cx: &Context) {
         self.grace_until = self.grace_until.max(cx.now() + cx.timing().failure);
+    }
+
+    /// Lets a member time out now. Its lease must have expired. This node itself never times out.
+    pub(crate) fn force_timeout(&mut self, id: NodeId) {
+        if self.last_seen.contains_key(&id) {
+            self.forced.insert(id);
+        }
     }
 
     pub(super) fn on_unreachable_report(&mut self, from: NodeId, unreachable: Vec<NodeId>) {
@@ -88,11 +98,13 @@ impl FailureDetector {
     /// Returns the members that have timed out and are not already being removed.
     pub(crate) fn timed_out(&self, cx: &Context) -> Vec<NodeId> {
         let silent = self.by_age.iter().map(|(_, id)| *id).take_while(|id| self.has_timed_out(cx, *id));
-        silent.filter(|id| !self.is_removing(*id)).collect()
+        let silent = silent.filter(|id| !self.forced.contains(id));
+        silent.chain(self.forced.iter().copied()).filter(|id| !self.is_removing(*id)).collect()
     }
 
     pub(crate) fn has_timed_out(&self, cx: &Context, id: NodeId) -> bool {
-        cx.now() >= self.grace_until && self.silence(cx, id).is_some_and(|time| time >= cx.timing().failure)
+        let is_silent = self.silence(cx, id).is_some_and(|time| time >= cx.timing().failure);
+        (is_silent && cx.now() >= self.grace_until) || self.forced.contains(&id)
     }
 
     pub(crate) fn recently_seen(&self, cx: &Context, id: NodeId) -> bool {
@@ -115,6 +127,6 @@ impl FailureDetector {
 
     /// Returns whether the member's messages neither count as liveness nor renew its lease.
     pub(super) fn ignores(&self, id: NodeId) -> bool {
-        self.is_removing(id) || self.victims.contains(&id)
+        self.is_removing(id) || self.victims.contains(&id) || self.forced.contains(&id)
     }
 }
