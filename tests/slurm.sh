@@ -212,7 +212,7 @@ java="env SCIFS_JVM_LEARN=0 scifs java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC 
 mpirun="salloc -N 3 mpirun.openmpi --mca pml ob1 --mca btl self,tcp --mca btl_tcp_if_include 10.6.0.0/24 \
     --mca oob_tcp_if_include 10.6.0.0/24 --map-by node --bind-to none"
 
-restartable="$job -o failure_timeout_ms=4000 -- scifs run --state job --hold-output -- python3 crash.py"
+restartable="$job -- scifs run --state job --hold-output -- python3 crash.py"
 restarted=('restarting the job' '^rank 0 saves$' '^rank 0 resumes on n[23]$' '^rank 2 resumes on n3$')
 
 test_srun_with_two_ranks_per_host() {

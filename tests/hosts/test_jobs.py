@@ -117,7 +117,7 @@ def test_a_restartable_job_survives_the_loss_of_a_host(hosts):
     for host, user in [(1, "alice"), (2, "bob")]:
         shutil.copy(hosts.path(0, "heat"), hosts.path(host, f"/home/{user}"))
     script = "if [ $SCIFS_RESTARTS = 0 ]; then ./heat 64 10 10; sleep 1000; fi; ./heat 64 20 10"
-    run = f"scifs run {HOSTS} -o failure_timeout_ms=4000 --state job --hold-output"
+    run = f"scifs run {HOSTS} --state job --hold-output"
     job = hosts.start(f"{run} -- sh -c '{script}'")
     assert job.stdout.readline().startswith("step 10: heat 13872.60"), job.stderr.read()
     os.kill(hosts.pid(1, "sshd"), signal.SIGKILL)

@@ -10,6 +10,12 @@ from support import Child
 import scifs
 
 
+@pytest.fixture
+def failpoints(monkeypatch, tmp_path_factory):
+    """Lets `support.expel_node` reach the nodes that the test starts."""
+    monkeypatch.setenv("SCIFS_FAILPOINT_DIR", str(tmp_path_factory.mktemp("failpoints")))
+
+
 @pytest.fixture(scope="session")
 def mounts():
     with scifs.local_cluster(2, memory="128M", failure_timeout_ms=10000) as mountpoints:

@@ -4,8 +4,11 @@ import contextlib
 import json
 import os
 import signal
+import subprocess
 import time
 from pathlib import Path
+
+import scifs
 
 # Only detects hangs.
 TIMEOUT = 60
@@ -72,6 +75,11 @@ def kill_node(mount):
     state = json.loads((mount.parent / ".scifs-dev.json").read_text())
     (pid,) = (node["process"]["pid"] for node in state["nodes"] if node["name"] == mount.name)
     os.kill(pid, signal.SIGKILL)
+
+
+def expel_node(mount):
+    """Make the failure timeout pass for a node that has been killed. This needs the fixture `failpoints`."""
+    subprocess.run([scifs._command.find(), "expel", mount.name], check=True)
 
 
 def hold(lock):

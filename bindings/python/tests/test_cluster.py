@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from support import hold, is_gone, kill_node, until
+from support import expel_node, hold, is_gone, kill_node, until
 
 import scifs
 
@@ -82,8 +82,9 @@ def test_an_ordinary_user_can_run_a_cluster(start):
         assert start(run, home).result() == (10_000, False)
 
 
+@pytest.mark.usefixtures("failpoints")
 def test_the_death_of_a_node_raises_exceptions_and_frees_its_lock(start):
-    with scifs.local_cluster(3, failure_timeout_ms=3000) as (n1, n2, n3):
+    with scifs.local_cluster(3) as (n1, n2, n3):
         a, lock = scifs.array(n1 / "a", (2, 512)), scifs.Lock(n1 / "lock")
         condition, barrier = scifs.Condition(n1 / "c"), scifs.Barrier(n1 / "b", 3)
         # The third node gets the only copies of a row, a header, the condition and the barrier.
@@ -106,6 +107,7 @@ def test_the_death_of_a_node_raises_exceptions_and_frees_its_lock(start):
         for call in victim.result, blocked.result, *on_dead_node, lambda: scifs.array(n3 / "a", (2, 512)):
             with pytest.raises(OSError):
                 call()
+        expel_node(n3)
         assert lock.acquire()
         with pytest.raises(scifs.BrokenBarrierError):
             survivor.result()

@@ -15,14 +15,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support import TIMEOUT, kill_node, until
+from support import TIMEOUT, expel_node, kill_node, until
 
 import scifs
 
 SERVER = Path(__file__).parents[3] / "examples/whiteboard/server.py"
-OPTIONS = {"memory": "128M", "replicas": 2, "failure_timeout_ms": 4000}
+OPTIONS = {"memory": "128M", "replicas": 2}
 # Ignores any proxy in the environment.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+pytestmark = pytest.mark.usefixtures("failpoints")
 
 
 class Server:
@@ -54,6 +56,7 @@ def replace(stack, server, mounts, spare):
     kill_node(mounts[1])
     server.process.kill()
     server.process.wait()
+    expel_node(mounts[1])
     until(lambda: len(status()["members"]) == 2)
     spare.mkdir()
     options = [f"{name}={value}" for name, value in OPTIONS.items()]

@@ -140,7 +140,7 @@ fn barrier_survives_timeouts_clean_exits_and_unrelated_deaths() {
 fn barrier_breaks_when_a_node_is_killed_or_expelled() {
     // There are enough names for the failing node to own some of the queues.
     const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let nodes = Nodes::new("barrier-node", 3, "failure_timeout_ms=4000");
+    let nodes = Nodes::new("barrier-node", 3, "");
     let daemon = nodes.sandbox.pid("n2").unwrap();
     let mut bystanders = [0, 1].map(|node| nodes.start(node));
     for failure in [Signal::STOP, Signal::KILL] {
@@ -171,6 +171,7 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
         }
 
         signal(daemon, failure);
+        nodes.sandbox.expel("n2");
         assert_broken(&early.recv());
         for [survivor, _] in first_rounds.iter_mut() {
             assert_broken(&survivor.recv());
@@ -197,7 +198,7 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
 
 #[test]
 fn barrier_tree_survives_timeouts_and_breaks_when_an_inner_node_is_killed() {
-    let nodes = Nodes::new("barrier-tree", 5, "failure_timeout_ms=4000");
+    let nodes = Nodes::new("barrier-tree", 5, "");
     let mut parties = [0, 1, 2, 3, 4].map(|node| nodes.start(node));
     for _ in 0..4 {
         meet("phase", parties.each_mut());
@@ -214,7 +215,7 @@ fn barrier_tree_survives_timeouts_and_breaks_when_an_inner_node_is_killed() {
     for party in &mut survivors {
         party.send("barrier phase 5");
     }
-    signal(nodes.sandbox.pid(&format!("n{inner}")).unwrap(), Signal::KILL);
+    nodes.sandbox.crash(&format!("n{inner}"));
     for party in &mut survivors {
         assert_broken(&party.recv());
     }

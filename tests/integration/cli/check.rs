@@ -19,10 +19,9 @@ fn two_nodes(sandbox: &Sandbox, options: &str) -> (String, String) {
 
 /// Calls `write` with the mountpoint of one of two nodes, kills that node, and returns the other mountpoint.
 fn write_and_crash(sandbox: &Sandbox, write: impl FnOnce(&str)) -> String {
-    let (ant, bee) = two_nodes(sandbox, "failure_timeout_ms=3000,memory=1G");
+    let (ant, bee) = two_nodes(sandbox, "memory=1G");
     write(&bee);
-    signal(sandbox.pid("bee").unwrap(), Signal::KILL);
-    wait_for("the expulsion", || (sandbox.members("ant") == 1).then_some(()));
+    sandbox.crash("bee");
     ant
 }
 

@@ -18,7 +18,7 @@ use super::programs::Driver;
 use crate::mount::map::store_unflushed;
 
 const MIB: usize = 1 << 20;
-const OPTIONS: &str = "memory=128M,failure_timeout_ms=4000,replicas=2";
+const OPTIONS: &str = "memory=128M,replicas=2";
 const ON_SYNC_ONLY: &str = "rollback=consistent,replicate_ms=3600000";
 
 /// Waits until the `live` nodes are the only members, and would survive another crash.
@@ -101,7 +101,7 @@ impl Workload {
         std::thread::sleep(Duration::from_millis(200 + round as u64 * 37 % 300));
         // The victims include the oldest node, which restores files, and every kind of writer.
         let victim = self.live.remove(round % 3);
-        self.cluster.kill(victim);
+        self.cluster.crash(victim);
         wait_for_members(&self.cluster, &self.live);
         for (mut writer, synced) in writers.into_iter().zip(&mut synced) {
             // A writer survives if the victim happened to have no unsynced writes.
@@ -182,7 +182,7 @@ fn rollback_undoes_the_writes_truncations_and_holes_of_all_nodes() {
     punch(1, 6 * MIB, 2 * MIB);
     files[1].set_len(8 * MIB as u64).unwrap();
     files[2].write_all_at(b"victim", 30 * MIB as u64).unwrap();
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, &[0, 1]);
     assert_contents(&cluster, 1, &expected);
     assert!(
@@ -207,9 +207,9 @@ fn rollback_survives_the_crash_of_the_node_that_performs_it() {
     file.write_all_at(&expected, 0).unwrap();
     file.sync_all().unwrap();
     file.write_all_at(b"lost", 0).unwrap();
-    cluster.kill(4);
+    cluster.crash(4);
     wait_for_members(&cluster, &[0, 1, 2, 3]);
-    cluster.kill(0);
+    cluster.crash(0);
     wait_for_members(&cluster, &[1, 2, 3]);
     assert_contents(&cluster, 3, &expected);
 }
@@ -227,7 +227,7 @@ fn nothing_is_fenced_if_the_writers_have_left_or_had_synced() {
     let writer = cluster.open(2, "file");
     writer.write_all_at(b"synced", MIB as u64).unwrap();
     writer.sync_all().unwrap();
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, &[0, 1]);
     expected[..4].copy_from_slice(b"left");
     expected[MIB..][..6].copy_from_slice(b"synced");
@@ -246,7 +246,7 @@ fn file_that_exceeds_the_memory_of_its_writer_is_saved_and_restored() {
     file.write_all_at(&expected, 0).unwrap();
     file.sync_all().unwrap();
     file.write_all_at(b"lost", 0).unwrap();
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, &[0, 1]);
     assert_contents(&cluster, 1, &expected);
 }
@@ -268,7 +268,7 @@ fn file_from_a_checkpoint_has_a_cut_to_return_to() {
     for (file, offset) in files.iter().zip([0, 8192]) {
         file.write_all_at(b"unsynced", offset).unwrap();
     }
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, &[0, 1]);
     assert_contents(&cluster, 0, &expected);
 }
@@ -301,7 +301,7 @@ fn heap_that_is_torn_or_has_lost_pages_says_so() {
     }
     // The command has closed the heap, which has flushed it.
     writers[0].number("chain 100 1000");
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, &[0, 1]);
     for (name, _, _, errno, text) in damages {
         let path = cluster.path(0, name);

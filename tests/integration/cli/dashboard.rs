@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use scifs_harness::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
 use super::hot::alternate;
@@ -206,7 +206,7 @@ fn page_follows_a_live_cluster_in_which_a_node_dies() {
     browser.wait_for("#map .resident:nth-child(3)", "1.0 MiB");
 
     wait_for("three voters", || (sandbox.status("ant")["failures_tolerated"] == 1).then_some(()));
-    signal(sandbox.pid("cat").unwrap(), Signal::KILL);
+    sandbox.crash("cat");
     browser.wait_for("#nodes tr", "cat\tfailed");
     browser.wait_for("#problems", "256 pages unavailable");
     browser.wait_for("#health", "CRITICAL");

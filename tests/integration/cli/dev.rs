@@ -26,7 +26,7 @@ fn dev_up_starts_a_cluster_and_dev_down_cleans_up() {
 fn dev_down_works_after_nodes_were_killed_stopped_or_unmounted() {
     let sandbox = Sandbox::new("dev-crash");
     let dir = sandbox.mkdir("cluster");
-    sandbox.ok(&["dev", "up", "--nodes", "4", &dir, "-o", "memory=64M,failure_timeout_ms=3000"]);
+    sandbox.ok(&["dev", "up", "--nodes", "4", &dir, "-o", "memory=64M"]);
     let pid = |name: &str| {
         let status = sandbox.status(&format!("{dir}/{name}"));
         u32::try_from(status["pid"].as_u64().unwrap()).unwrap()

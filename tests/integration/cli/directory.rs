@@ -177,14 +177,14 @@ fn directory_and_its_watcher_match_a_model_while_clients_are_killed() {
 
 #[test]
 fn directory_and_its_watcher_match_a_model_while_nodes_are_killed() {
-    let mut trial = Trial::new("memory=128M,replicas=2,failure_timeout_ms=4000");
+    let mut trial = Trial::new("memory=128M,replicas=2");
     // Each victim is the older of the two nodes without the watcher, and is replaced.
     for node in 1..=sample_size(1, 20) {
         let victim = 2 - node % 2;
         let batches = trial.start_round(30);
         let (done, rest) = batches[victim].split_at(5);
         trial.finish(victim, done);
-        trial.cluster.kill(node);
+        trial.cluster.crash(node);
         for client in (0..CLIENTS).filter(|client| *client != victim) {
             trial.finish(client, &batches[client]);
         }

@@ -316,7 +316,8 @@ fn the_next_locker_is_told_when_a_node_dies() {
     assert_error(&ant.call(&format!("trylock {shared}")), libc::EBUSY, "the lock is held");
     ant.send(&format!("lock {shared}"));
     signal(fixture.pair.sandbox.pid("cat").unwrap(), Signal::KILL);
-    assert_error(&ant.recv(), libc::EOWNERDEAD, "previous owner died");
+    let locked = fixture.pair.sandbox.expel_during("cat", || ant.recv());
+    assert_error(&locked, libc::EOWNERDEAD, "previous owner died");
 }
 
 #[test]
@@ -330,7 +331,8 @@ fn a_process_on_an_expelled_node_loses_its_lock_and_can_reopen_the_heap() {
     assert_error(&ant.call(&format!("trylock {shared}")), libc::EBUSY, "the lock is held");
     let daemon = fixture.pair.sandbox.pid("cat").unwrap();
     signal(daemon, Signal::STOP);
-    let locked = ant.call(&format!("timedlock {shared} {}", 50_000 * MILLISECOND));
+    let lock = format!("timedlock {shared} {}", 50_000 * MILLISECOND);
+    let locked = fixture.pair.sandbox.expel_during("cat", || ant.call(&lock));
     signal(daemon, Signal::CONT);
     assert_error(&locked, libc::EOWNERDEAD, "previous owner died");
     let has_rejoined =

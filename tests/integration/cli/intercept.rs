@@ -542,8 +542,8 @@ fn mappings_stay_coherent_after_the_interceptor_is_killed() {
 #[test]
 #[ignore = "needs Go and musl"]
 fn the_mount_guard_suspends_intercepted_programs_of_a_stopped_daemon() {
-    let site = Site::with("intercept-fence", "failure_timeout_ms=3000", "");
-    site.sandbox.join("third", "n1", "failure_timeout_ms=3000");
+    let site = Site::new("intercept-fence");
+    site.sandbox.join("third", "n1", "");
     let mut fenced = [Language::Go, Language::Static].map(|language| {
         let mut driver = site.start(&site.program(language));
         let address = site.check_mapping(&mut driver, true);
@@ -557,8 +557,14 @@ fn the_mount_guard_suspends_intercepted_programs_of_a_stopped_daemon() {
     }
     let daemon = site.sandbox.pid("n0").unwrap();
     signal(daemon, Signal::STOP);
-    // This completes when the first node has been expelled.
-    File::options().write(true).open(&site.files[1]).unwrap().write_all_at(&[77; PAGE as usize], 0).unwrap();
+    site.sandbox.expel_during("n0", || {
+        File::options()
+            .write(true)
+            .open(&site.files[1])
+            .unwrap()
+            .write_all_at(&[77; PAGE as usize], 0)
+            .unwrap();
+    });
     for (driver, address) in &mut fenced {
         wait_for("the suspension", || thread_states(driver.pid()).trim_matches('t').is_empty().then_some(()));
         driver.send(&format!("load {address} 1"));

@@ -571,7 +571,7 @@ fn an_object_graph_under_a_named_root_survives_a_shutdown() {
 #[test]
 #[ignore = "needs the JVM adapter"]
 fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
-    const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000,replicas=2,replicate_ms=100";
+    const OPTIONS: &str = "memory=256M,replicas=2,replicate_ms=100";
     const LEDGER: &str = "--heap-file ledger.heap -cp classes:api.jar Ledger";
     let fixture = Fixture::new("java-crashes");
     fixture.compile_with_api("Ledger.java");
@@ -597,7 +597,7 @@ fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
         for _ in 0..3 + round % 5 {
             assert!(ranks[0].stdout.read_line(&mut synced).unwrap() > 0, "{:?}", ranks[0].finish());
         }
-        signal(fixture.0.pid(&nodes.remove(round % 2)).unwrap(), Signal::KILL);
+        fixture.0.crash(&nodes.remove(round % 2));
         synced += &ranks[0].finish().1;
         ranks[1].finish();
         wait_for("the view", || (fixture.0.members(&nodes[0]) == 2).then_some(()));
@@ -618,16 +618,15 @@ fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
 fn a_single_jvm_leaves_its_direct_buffers_in_the_heap_file_and_syncs_it() {
     let fixture = Fixture::new("java-sync");
     fixture.compile_with_api("Keepsakes.java");
-    fixture.0.mount_nodes("n", 2, "memory=256M,failure_timeout_ms=4000,replicas=2,replicate_ms=3600000");
+    fixture.0.mount_nodes("n", 2, "memory=256M,replicas=2,replicate_ms=3600000");
     let run = |node: &str, step: &str| {
         let line =
             format!("scifs java --mount {node} --heap-file kept.heap -cp classes:api.jar Keepsakes {step}");
         fixture.spawn(&line).expect_exit(0, "500 42 true\n");
     };
     run("n1", "fill");
-    signal(fixture.0.pid("n1").unwrap(), Signal::KILL);
-    wait_for("the view", || (fixture.0.members("n0") == 1).then_some(()));
-    fixture.0.join("n2", "n0", "memory=256M,failure_timeout_ms=4000");
+    fixture.0.crash("n1");
+    fixture.0.join("n2", "n0", "memory=256M");
     run("n0", "verify");
 }
 

@@ -19,7 +19,7 @@ use super::heap::build;
 use super::programs::install;
 use super::unprivileged::AS_NOBODY;
 
-const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000,allow_other,fast_path_users=nobody";
+const OPTIONS: &str = "memory=256M,allow_other,fast_path_users=nobody";
 const RESTART: &str = "restarting the job from its last checkpoint";
 const FAILED: i32 = 32;
 
@@ -172,7 +172,7 @@ impl Site {
     }
 
     fn kill_node(&self, rank: usize) {
-        signal(self.sandbox.pid(&self.nodes[rank]).unwrap(), Signal::KILL);
+        self.sandbox.crash(&self.nodes[rank]);
         let survivor = &self.nodes[(rank + 1) % self.nodes.len()];
         wait_for("the view", || (self.sandbox.members(survivor) < self.nodes.len()).then_some(()));
     }
@@ -449,6 +449,7 @@ fn launcher_rejoins_after_its_node_is_expelled_or_mounted_again() {
     site.wait_for_text("stdout", "started", 3);
     let daemon = site.sandbox.pid("n0").unwrap();
     signal(daemon, Signal::STOP);
+    site.sandbox.expel("n0");
     site.wait_for_text("stdout", "started", 6);
     signal(daemon, Signal::CONT);
     site.wait_for_text("stderr", "rank 0 has rejoined", 1);

@@ -8,7 +8,7 @@ use scifs_harness::{Sandbox, assert_success, is_mounted, is_running, signal, wai
 
 const MIB: usize = 1 << 20;
 
-/// Short enough to wait for an expulsion.
+/// Short enough to wait until a node notices that it has no quorum, or gives up on a peer.
 const SHORT_TIMEOUT: &str = "failure_timeout_ms=2000";
 
 /// Two mounts: `ant`, the founder with 16 MiB, and `bee` with 64 MiB, which holds the file `data`.

@@ -157,7 +157,7 @@ fn a_transaction_notifies_after_its_commit_or_leaves_a_gap_if_it_dies() {
 
 #[test]
 fn subscriptions_outlive_a_join_without_a_gap_and_a_failure_with_one() {
-    let mut fixture = Fixture::new(3, "failure_timeout_ms=4000");
+    let mut fixture = Fixture::new(3, "");
     let mut subscriber = fixture.subscriber(0, 0, 8);
     let _doomed = fixture.subscriber(2, 0, 8);
     fixture.cluster.add();
@@ -166,7 +166,7 @@ fn subscriptions_outlive_a_join_without_a_gap_and_a_failure_with_one() {
     assert_eq!(subscriber.call("receive 0"), "joined from 4 at 0+8 holds 0");
 
     fixture.cluster.kill(2);
-    assert_eq!(sender.call("all unlucky 0 8"), "1");
+    assert_eq!(fixture.cluster.expel_during(2, || sender.call("all unlucky 0 8")), "1");
     assert_eq!(sender.call("all after 0 8"), "1");
     let before: Vec<_> = std::iter::repeat_with(|| subscriber.call("receive 0"))
         .take_while(|line| line == "gap" || line.starts_with("unlucky"))
@@ -178,11 +178,11 @@ fn subscriptions_outlive_a_join_without_a_gap_and_a_failure_with_one() {
 
 #[test]
 fn an_expelled_node_ends_its_subscriptions_with_an_error() {
-    let fixture = Fixture::new(3, "failure_timeout_ms=3000");
+    let fixture = Fixture::new(3, "");
     let mut subscriber = fixture.subscriber(2, 0, 8);
     subscriber.send("poll -1");
     fixture.cluster.signal(2, Signal::STOP);
-    wait_for("the view", || (fixture.cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    fixture.cluster.expel(2);
     fixture.cluster.signal(2, Signal::CONT);
     assert_eq!(subscriber.recv(), "1");
     assert_error(&subscriber.call("receive -1"), libc::EIO, "subscribe again");

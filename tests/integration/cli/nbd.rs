@@ -218,7 +218,7 @@ fn exports_of_one_file_on_two_nodes_are_coherent() {
 
 #[test]
 fn flushed_and_fua_writes_survive_a_crash_of_the_exporting_node() {
-    let options = "memory=64M,replicas=2,replicate_ms=600000,failure_timeout_ms=3000";
+    let options = "memory=64M,replicas=2,replicate_ms=600000";
     let sandbox = Sandbox::new("nbd-durable");
     let mut cluster = Cluster::with_options(3, options);
     let server = Server::of(&sandbox, &cluster, 2);
@@ -228,8 +228,7 @@ fn flushed_and_fua_writes_survive_a_crash_of_the_exporting_node() {
         client.wait_for_pause();
         (how, client)
     });
-    cluster.kill(2);
-    wait_for("the removal", || (cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    cluster.crash(2);
     for (how, mut client) in clients {
         assert!(fs::read(cluster.path(0, how)).unwrap() == vec![b'd'; 4 << 20], "{how}");
         client.resume();

@@ -119,11 +119,10 @@ fn a_user_sees_the_cluster_but_only_readable_files() {
 
 #[test]
 fn a_user_learns_of_damage_even_without_a_quorum() {
-    let shared = Shared::new("observe-damage", "failure_timeout_ms=3000");
+    let shared = Shared::new("observe-damage", "");
     let ant = &shared.ant;
     shared.create_files();
-    signal(shared.sandbox.pid("bee").unwrap(), Signal::KILL);
-    wait_for("the expulsion", || (shared.sandbox.members("ant") == 1).then_some(()));
+    shared.sandbox.crash("bee");
     let output = shared.run(&format!("check {ant}"));
     let expected = format!(
         "{ant}/group: 1 unavailable page, bytes 0-4095\n\
@@ -133,7 +132,7 @@ fn a_user_learns_of_damage_even_without_a_quorum() {
 
     let sandbox = &shared.sandbox;
     for name in ["cat", "dog"] {
-        sandbox.join(name, "ant", "failure_timeout_ms=3000");
+        sandbox.join(name, "ant", "");
     }
     wait_for("three voters", || (sandbox.status("ant")["failures_tolerated"] == 1).then_some(()));
     for pid in ["cat", "dog"].map(|name| sandbox.pid(name).unwrap()) {

@@ -223,7 +223,7 @@ fn the_cluster_outlives_a_final_checkpoint_that_fails() {
 #[test]
 fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
     let sandbox = Sandbox::new("restart-killed");
-    let options = "replicas=2,failure_timeout_ms=2000";
+    let options = "replicas=2";
     let first = sandbox.mount("a", options);
     sandbox.join("b", "a", options);
     let saving = format!("{options},{}", state_in(&sandbox, "state"));
@@ -237,21 +237,19 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
     wait_for("the unmount", || (!is_mounted(&first)).then_some(()));
     file.write_all(b"late").and_then(|()| file.sync_all()).unwrap();
     signal(pid, Signal::KILL);
-    assert_eq!(shutdown.wait_for_exit(), Some(32));
+    assert_eq!(sandbox.expel_during("c", || shutdown.wait_for_exit()), Some(32));
     assert_eq!(fs::read(format!("{}/a", sandbox.join("d", "a", &saving))).unwrap(), b"late");
 }
 
 #[test]
 fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died() {
     let sandbox = Sandbox::new("restart-unsaved");
-    let options = "failure_timeout_ms=2000";
-    let first = sandbox.mount("a", options);
-    let saving = format!("{options},{}", state_in(&sandbox, "state"));
+    let first = sandbox.mount("a", "");
+    let saving = state_in(&sandbox, "state");
     sandbox.join("b", "a", &saving);
     fs::write(format!("{first}/file"), "unsaved").unwrap();
     wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
-    signal(sandbox.pid("b").unwrap(), Signal::KILL);
-    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    sandbox.crash("b");
     sandbox.fails(&["umount", &first], 32, "b has failed, and no other member has state=");
     assert_eq!(fs::read(format!("{}/file", sandbox.join("c", "a", &saving))).unwrap(), b"unsaved");
 }
@@ -281,16 +279,14 @@ fn a_node_with_a_state_directory_stays_for_the_files_although_it_has_no_pages() 
 #[test]
 fn a_dead_node_with_a_state_directory_is_remembered_after_a_rolling_restart() {
     let sandbox = Sandbox::new("restart-rolling");
-    let options = "failure_timeout_ms=2000";
-    let first = sandbox.mount("a", options);
-    let saving = format!("{options},{}", state_in(&sandbox, "state"));
+    let first = sandbox.mount("a", "");
+    let saving = state_in(&sandbox, "state");
     sandbox.join("b", "a", &saving);
     fs::write(format!("{first}/file"), "unsaved").unwrap();
     wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
-    signal(sandbox.pid("b").unwrap(), Signal::KILL);
-    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    sandbox.crash("b");
     // This node never saw b.
-    let successor = sandbox.join("c", "a", options);
+    let successor = sandbox.join("c", "a", "");
     sandbox.ok(&["umount", &first]);
     sandbox.fails(&["umount", &successor], 32, "b has failed, and no other member has state=");
     assert_eq!(fs::read(format!("{successor}/file")).unwrap(), b"unsaved");
@@ -299,13 +295,13 @@ fn a_dead_node_with_a_state_directory_is_remembered_after_a_rolling_restart() {
 #[test]
 fn an_idle_node_that_leaves_does_not_make_the_others_forget_a_dead_one() {
     let sandbox = Sandbox::new("restart-idle");
+    // The refusal comes after three failure timeouts.
     let options = "failure_timeout_ms=2000";
     let first = sandbox.mount("a", options);
     fs::write(format!("{first}/file"), "unsaved").unwrap();
     sandbox.join("b", "a", &format!("{options},{}", state_in(&sandbox, "state")));
     wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
-    signal(sandbox.pid("b").unwrap(), Signal::KILL);
-    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    sandbox.crash("b");
     // Members that have joined after the oldest three know nothing about any page.
     for name in ["c", "d", "idle"] {
         sandbox.join(name, "a", options);
@@ -337,12 +333,13 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_has_just_lef
 #[test]
 fn the_last_member_keeps_the_files_while_an_expelled_node_may_still_run() {
     let sandbox = Sandbox::new("restart-away");
+    // The refusal comes after three failure timeouts.
     let options = "failure_timeout_ms=2000";
     let first = sandbox.mount("a", options);
     let away = sandbox.join("b", "a", options);
     let pid = sandbox.pid("b").unwrap();
     signal(pid, Signal::STOP);
-    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    sandbox.expel("b");
     fs::write(format!("{first}/file"), "kept").unwrap();
     sandbox.fails(&["umount", &first], 32, "there is no response from b");
     signal(pid, Signal::CONT);

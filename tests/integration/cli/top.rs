@@ -258,11 +258,10 @@ fn invalid_arguments_are_usage_errors() {
 #[test]
 fn a_node_that_is_restarted_under_another_name_replaces_its_failed_predecessor() {
     let sandbox = Sandbox::new("top-restart");
-    let timeout = "failure_timeout_ms=2000";
-    let ant = sandbox.mount("ant", timeout);
-    let options = format!("{timeout},join={},listen={}", sandbox.address("ant"), free_port());
+    let ant = sandbox.mount("ant", "");
+    let options = format!("join={},listen={}", sandbox.address("ant"), free_port());
     sandbox.mount("host-0001", &options);
-    signal(sandbox.pid("host-0001").unwrap(), Signal::KILL);
+    sandbox.crash("host-0001");
     wait_for("the failure", || (top(&sandbox, &ant)["nodes"][1]["state"] == "failed").then_some(()));
     sandbox.mount("host-0002", &options);
     wait_for("the recovery", || (top(&sandbox, &ant)["health"] == "ok").then_some(()));

@@ -119,14 +119,14 @@ fn bank_keeps_its_total_and_its_commits_while_processes_are_killed() {
 
 #[test]
 fn bank_keeps_its_total_and_its_durable_commits_while_nodes_are_killed() {
-    let mut bank = Bank::new(3, "memory=128M,replicas=2,failure_timeout_ms=4000", DURABLE);
+    let mut bank = Bank::new(3, "memory=128M,replicas=2", DURABLE);
     let mut survivor = bank.start_worker(0, 0);
     // Each victim is the older of the two other nodes, and is replaced.
     for node in 1..=sample_size(1, 100) {
         let mut other = bank.start_worker(node + 1, 2);
         let victim = bank.start_worker(node, 1);
         std::thread::sleep(Duration::from_micros(node as u64 * 977 % 20_000));
-        bank.cluster.kill(node);
+        bank.cluster.crash(node);
         wait_for("the view", || (bank.cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
         // The first of these may have been durable before the crash. The second follows the rollback.
         for _ in 0..2 {
@@ -148,8 +148,7 @@ fn bank_keeps_its_total_and_its_durable_commits_while_nodes_are_killed() {
 
 #[test]
 fn survivors_of_a_rollback_get_an_error_and_find_the_durable_commit_when_they_reopen() {
-    let mut bank =
-        Bank::new(3, "memory=128M,replicas=2,replicate_ms=3600000,failure_timeout_ms=3000", DURABLE);
+    let mut bank = Bank::new(3, "memory=128M,replicas=2,replicate_ms=3600000", DURABLE);
     let [mut reader, mut sleeper, mut plain, mut doomed] = [0, 1, 0, 2].map(|node| bank.open(node));
     assert_eq!(reader.number(&format!("transfer 0 {DURABLE}")), 1);
     assert_eq!(reader.call("hold"), "0");
@@ -159,7 +158,7 @@ fn survivors_of_a_rollback_get_an_error_and_find_the_durable_commit_when_they_re
     assert_eq!(doomed.number("transfer 1 0"), 2);
     bank.cluster.kill(2);
 
-    assert_error(&reader.call("watch"), libc::EIO, "open it again");
+    assert_error(&bank.cluster.expel_during(2, || reader.call("watch")), libc::EIO, "open it again");
     assert_error(&reader.call("transfer 0 0"), libc::EIO, "open it again");
     assert_error(&sleeper.recv(), libc::EIO, "");
     // Outside a transaction, the signal has its usual effect.

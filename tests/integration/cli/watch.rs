@@ -338,7 +338,7 @@ fn change_at_random(root: &Path, state: &mut u64) -> std::io::Result<()> {
 #[test]
 fn tree_rebuilt_from_the_events_of_three_nodes_equals_the_real_one_across_a_failure() {
     let changes_per_phase = scios::sample_size(150, 2000);
-    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=3000");
+    let cluster = Cluster::with_options(3, "memory=64M");
     let watches = [1, 2].map(|node| Watch::open(cluster.mountpoint(node), RECURSIVE).unwrap());
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
@@ -367,8 +367,11 @@ fn tree_rebuilt_from_the_events_of_three_nodes_equals_the_real_one_across_a_fail
         let before = reach(changes_per_phase);
         // The first node is the leader.
         cluster.signal(0, Signal::KILL);
-        let after = reach(changes.load(Ordering::Relaxed) + changes_per_phase);
-        is_done.store(true, Ordering::Relaxed);
+        let after = cluster.expel_during(0, || {
+            let after = reach(changes.load(Ordering::Relaxed) + changes_per_phase);
+            is_done.store(true, Ordering::Relaxed);
+            after
+        });
         before.and(after).unwrap();
     });
     fs::create_dir(cluster.path(1, "end")).unwrap();
@@ -390,10 +393,10 @@ fn tree_rebuilt_from_the_events_of_three_nodes_equals_the_real_one_across_a_fail
 
 #[test]
 fn watch_reports_a_gap_after_its_node_was_expelled() {
-    let cluster = Cluster::with_options(2, "memory=64M,failure_timeout_ms=2000");
+    let cluster = Cluster::with_options(2, "memory=64M");
     let watch = Watch::open(cluster.mountpoint(1), RECURSIVE).unwrap();
     cluster.signal(1, Signal::STOP);
-    wait_for("the expulsion", || (cluster.status(0)["members"].as_array()?.len() == 1).then_some(()));
+    cluster.expel(1);
     fs::create_dir(cluster.path(0, "missed")).unwrap();
     cluster.signal(1, Signal::CONT);
     assert_eq!(next(&watch).kind, Kind::Gap);

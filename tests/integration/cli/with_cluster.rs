@@ -401,7 +401,7 @@ fn restartable_job_survives_the_loss_of_the_host_of_rank_0() {
     let job = Job::new("job-survive", 3);
     let script = "exec $1 run --state job -- sh -c '
         echo $SCIFS_RESTARTS $SCIFS_RANK $SLURM_PROCID; [ $SCIFS_RESTARTS = 1 ] || sleep 1000'";
-    let start = |host, rank| job.start(host, rank, "-o failure_timeout_ms=4000", script);
+    let start = |host, rank| job.start(host, rank, "", script);
     let [mut first, mut second, mut third] = [start("a", 0), start("b", 1), start("c", 2)];
     assert_eq!([first.line(), second.line(), third.line()], ["0 0 0", "0 1 1", "0 2 2"]);
     kill_process_group(Pid::from_child(&first.child.0), Signal::KILL).unwrap();

@@ -71,7 +71,7 @@ fn appended_data_survives_the_writers_unmount() {
 
 #[test]
 fn file_keeps_its_synced_size_when_the_delegation_holder_dies() {
-    let mut cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=1500");
+    let mut cluster = Cluster::with_options(3, "memory=64M");
     let mut log = open_append(cluster.path(2, "log"));
     for round in 0..20 {
         log.write_all(&pattern(round, 1000)).unwrap();
@@ -81,7 +81,7 @@ fn file_keeps_its_synced_size_when_the_delegation_holder_dies() {
         log.write_all(&pattern(round, 1000)).unwrap();
     }
     cluster.kill(2);
-    let length = fs::metadata(cluster.path(0, "log")).unwrap().len();
+    let length = cluster.expel_during(2, || fs::metadata(cluster.path(0, "log")).unwrap().len());
     assert!((20_000..=40_000).contains(&length), "{length}");
     let remote = cluster.open(1, "log");
     remote.set_len(0).unwrap();

@@ -19,7 +19,6 @@ use scios::sample_size;
 use super::map::PAGE;
 use super::process::{EIO, Process, Reply, Spawn, TIMEOUT, value};
 
-const SHORT_TIMEOUT: &str = "memory=128M,failure_timeout_ms=3000";
 pub(super) const NOBODY: u32 = 65_534;
 const EACCES: Reply = Reply::Errno(13);
 const REPETITIONS: u64 = 20;
@@ -230,7 +229,9 @@ fn read_after_failure(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster)) ->
         }
     });
     fail(cluster);
-    wait_for("the change", || cluster.open(0, "file").write_all_at(&16_u128.to_le_bytes(), 0).ok());
+    cluster.expel_during(2, || {
+        wait_for("the change", || cluster.open(0, "file").write_all_at(&16_u128.to_le_bytes(), 0).ok());
+    });
     for Reader { process, command } in &mut readers {
         process.send(command);
     }
@@ -239,7 +240,7 @@ fn read_after_failure(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster)) ->
 
 #[test]
 fn caches_do_not_outlive_the_lease_of_a_stopped_daemon() {
-    let mut cluster = Cluster::with_options(3, SHORT_TIMEOUT);
+    let mut cluster = Cluster::new(3);
     let mut readers = read_after_failure(&mut cluster, |cluster| cluster.signal(2, Signal::STOP));
     for Reader { process, command } in &mut readers {
         assert_eq!(process.recv(Duration::from_millis(100)), Reply::Pending, "{command}");
@@ -256,7 +257,7 @@ fn caches_do_not_outlive_the_lease_of_a_stopped_daemon() {
 
 #[test]
 fn caches_do_not_outlive_a_killed_daemon() {
-    let mut cluster = Cluster::with_options(3, SHORT_TIMEOUT);
+    let mut cluster = Cluster::new(3);
     for Reader { mut process, command } in read_after_failure(&mut cluster, |cluster| cluster.kill(2)) {
         let reply = process.recv(TIMEOUT);
         assert!(matches!(reply, Reply::Errno(_)), "{command}: {reply:?}");
@@ -603,10 +604,11 @@ fn deferred_attributes_are_visible_everywhere_before_the_close() {
 
 #[test]
 fn narrowing_fchmod_survives_the_death_of_its_node() {
-    let mut cluster = Cluster::with_options(3, SHORT_TIMEOUT);
+    let mut cluster = Cluster::new(3);
     let file = extract(&cluster.path(2, "file"), 1);
     file.set_permissions(Permissions::from_mode(0o400)).unwrap();
     cluster.kill(2);
-    let found = wait_for("the expulsion", || fs::metadata(cluster.path(0, "file")).ok());
+    let stat = || fs::metadata(cluster.path(0, "file")).ok();
+    let found = cluster.expel_during(2, || wait_for("the expulsion", stat));
     assert_eq!(found.mode() & 0o777, 0o400);
 }

@@ -15,15 +15,14 @@ use scifs_harness::{ChildGuard, Cluster, Daemon, Sandbox, binary, wait_for};
 use super::map::{Map, PAGE, store_unflushed};
 
 const MIB: usize = 1 << 20;
-const TIMEOUT: &str = "failure_timeout_ms=3000";
 
 /// Only a sync, a close or a shortage of memory causes a write-back.
 const NO_FLUSH: &str = "replicate_ms=600000";
 
 /// Starts members with 64 MiB each, followed by clients.
 fn start(members: usize, clients: usize, client_options: &str) -> Cluster {
-    let mut cluster = Cluster::with_options(members, &format!("memory=64M,{TIMEOUT}"));
-    cluster.set_options(&format!("role=client,memory=64M,{TIMEOUT},{client_options}"));
+    let mut cluster = Cluster::with_options(members, "memory=64M");
+    cluster.set_options(&format!("role=client,memory=64M,{client_options}"));
     for _ in 0..clients {
         cluster.add();
     }
@@ -127,8 +126,10 @@ fn crash_of_a_client_damages_only_what_it_has_not_synced() {
     lock.lock().unwrap();
 
     cluster.kill(2);
-    // This asks every node, and must wait for the expulsion instead of failing.
-    fallocate(cluster.open(0, "read"), FallocateFlags::empty(), 0, PAGE as u64).unwrap();
+    cluster.expel_during(2, || {
+        // This asks every node, and must wait for the expulsion instead of failing.
+        fallocate(cluster.open(0, "read"), FallocateFlags::empty(), 0, PAGE as u64).unwrap();
+    });
     cluster.open(0, "read").lock().unwrap();
     assert_contents(&cluster, 0, "read", &data);
     assert_contents(&cluster, 0, "sparse", &vec![0; 8 * MIB]);
@@ -166,7 +167,7 @@ fn crash_of_a_client_rolls_the_pages_that_it_was_writing_back_to_their_last_sync
     log.write_all(b"not synced\n").unwrap();
     let opened_before = cluster.open(0, "overwritten");
 
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_members(&cluster, 2);
     for name in ["overwritten", "loaded", "lazy/stored"] {
         assert_contents(&cluster, 0, name, &data);
@@ -190,7 +191,7 @@ fn sync_on_a_member_and_its_departure_save_the_writes_of_a_client() {
     wait_for("the write-back", || (cluster.status(2)["replication"]["unflushed_files"] == 1).then_some(()));
     assert!(cluster.unmount(1));
     cluster.kill(2);
-    assert_contents(&cluster, 0, "synced", &data);
+    cluster.expel_during(2, || assert_contents(&cluster, 0, "synced", &data));
     assert_contents(&cluster, 0, "handed-over", &data);
 }
 
@@ -223,6 +224,7 @@ fn crash_of_a_writing_client_right_after_a_member_has_left_loses_no_synced_byte(
         cluster.kill(2);
         assert!(has_left);
     });
+    cluster.expel(2);
     wait_for_members(&cluster, 1);
     for name in names {
         assert_contents(&cluster, 0, name, &data);
@@ -235,11 +237,11 @@ fn hole_that_has_rolled_back_survives_a_second_client() {
     cluster.open(0, "file").set_len(4 * PAGE as u64).unwrap();
     let mut file = cluster.open(1, "file");
     file.write_all(&[1; 4 * PAGE]).unwrap();
-    cluster.kill(1);
+    cluster.crash(1);
     wait_for_members(&cluster, 2);
     assert_contents(&cluster, 2, "file", &[0; 4 * PAGE]);
     cluster.kill(2);
-    assert_contents(&cluster, 0, "file", &[0; 4 * PAGE]);
+    cluster.expel_during(2, || assert_contents(&cluster, 0, "file", &[0; 4 * PAGE]));
 }
 
 #[test]
@@ -249,7 +251,7 @@ fn truncation_zeroes_the_last_page_although_a_dead_client_shares_it() {
     assert_contents(&cluster, 1, "file", &[1; PAGE]);
     let file = cluster.open(0, "file");
     cluster.kill(1);
-    file.set_len(1).unwrap();
+    cluster.expel_during(1, || file.set_len(1).unwrap());
     assert_eq!(Map::new(&file, PAGE).load(0, 2), [1, 0]);
 }
 
@@ -313,7 +315,8 @@ fn checkpoint_outlasts_a_sleeping_client() {
     let cluster = start(1, 1, "");
     fs::write(cluster.path(0, "file"), b"data").unwrap();
     cluster.signal(1, Signal::STOP);
-    let output = cluster.command("checkpoint", 0, &[&cluster.sandbox().path("image")]);
+    let image = cluster.sandbox().path("image");
+    let output = cluster.expel_during(1, || cluster.command("checkpoint", 0, &[&image]));
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -324,7 +327,7 @@ fn client_writes_its_changes_back_without_a_sync() {
     store_unflushed(&cluster.path(1, "file"), &data);
     wait_for("the write-back", || (cluster.status(1)["replication"]["unflushed_files"] == 0).then_some(()));
     cluster.kill(1);
-    assert_contents(&cluster, 0, "file", &data);
+    cluster.expel_during(1, || assert_contents(&cluster, 0, "file", &data));
 }
 
 #[test]
@@ -335,7 +338,7 @@ fn member_hands_its_pages_to_a_member_although_a_client_has_copies() {
     assert_contents(&cluster, 2, "file", &data);
     assert!(cluster.unmount(1));
     cluster.kill(2);
-    assert_contents(&cluster, 0, "file", &data);
+    cluster.expel_during(2, || assert_contents(&cluster, 0, "file", &data));
 }
 
 #[test]
@@ -413,7 +416,7 @@ fn fsx() -> PathBuf {
 #[test]
 #[ignore = "needs fsx, which the suite posix/clients installs"]
 fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
-    /// Each batch stalls the member for one failure timeout.
+    /// Each batch stalls the member until its clients have been expelled.
     const BATCH: usize = 4;
     let cluster = start(2, 0, "");
     let sandbox = cluster.sandbox();
@@ -423,16 +426,15 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
         command.args(["-q", "-N", "100", "-S", &seed.to_string(), "-f", config, "-P"]).arg(&sandbox.dir);
         ChildGuard(command.arg(cluster.path(1, "fsx")).spawn().unwrap())
     };
-    let options =
-        format!("role=client,memory=16M,listen=127.0.0.1:0,{TIMEOUT},join={}", cluster.nodes()[0].address);
+    let options = format!("role=client,memory=16M,listen=127.0.0.1:0,join={}", cluster.nodes()[0].address);
     cluster.open(1, "fsx");
 
     let finished_runs = AtomicUsize::new(0);
     let use_clients = || {
         for batch in 0..scios::sample_size(8, 100) / BATCH {
-            let mount =
-                |number| Daemon::mount(sandbox, &format!("c{batch}-{number}"), &options, &[]).unwrap();
-            let mut clients: Vec<_> = (0..BATCH).map(mount).collect();
+            let names: Vec<_> = (0..BATCH).map(|number| format!("c{batch}-{number}")).collect();
+            let mut clients: Vec<_> =
+                names.iter().map(|name| Daemon::mount(sandbox, name, &options, &[]).unwrap()).collect();
             let mut readers = Vec::new();
             for client in &mut clients {
                 client.wait_until_ready().unwrap();
@@ -447,6 +449,9 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
             for client in &mut clients {
                 fs::read(client.mountpoint().join("fsx")).unwrap();
                 client.kill();
+            }
+            for name in &names {
+                sandbox.expel(name);
             }
         }
         wait_for_members(&cluster, 2);

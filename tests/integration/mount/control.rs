@@ -156,13 +156,15 @@ fn claims_conflict_only_with_claims_and_end_with_their_process() {
 
 #[test]
 fn lost_claims_fence_the_file_and_the_control_file_survives_a_rejoin() {
-    let cluster = Cluster::with_options(3, "memory=128M,failure_timeout_ms=3000");
+    let cluster = Cluster::new(3);
     let [mut survivor, mut holder] = [0, 2].map(|node| start(&cluster, node));
     survivor.run("claim file exclusive 1");
     holder.run("claim file exclusive 2");
     holder.run("share file 16");
     cluster.signal(2, Signal::STOP);
-    wait_for_reply(&mut survivor, "claim file test 2", &value(0));
+    cluster.expel_during(2, || {
+        wait_for_reply(&mut survivor, "claim file test 2", &value(0));
+    });
     cluster.signal(2, Signal::CONT);
     wait_for_reply(&mut holder, "pread file 0", &EIO);
     wait_for_reply(&mut holder, "claim file test 1", &value(1));
@@ -174,7 +176,7 @@ fn lost_claims_fence_the_file_and_the_control_file_survives_a_rejoin() {
 
 #[test]
 fn syncing_fails_after_an_expulsion_has_discarded_lazy_stores() {
-    let cluster = Cluster::with_options(3, "memory=128M,consistency=lazy,failure_timeout_ms=3000");
+    let cluster = Cluster::with_options(3, "memory=128M,consistency=lazy");
     let [mut home, mut writer] = [0, 2].map(|node| start(&cluster, node));
     home.run("fill file 0 1 7");
     // Both copies stay in use, and the last store needs no fault.
@@ -188,6 +190,7 @@ fn syncing_fails_after_an_expulsion_has_discarded_lazy_stores() {
     writer.run("store file 0 2");
     cluster.signal(2, Signal::STOP);
     writer.run("store file 0 3");
+    cluster.expel(2);
     wait_for("the expulsion", || home.run("info file").contains("nodes=2").then_some(()));
     cluster.signal(2, Signal::CONT);
     wait_for("the rejoin", || home.run("info file").contains("nodes=3").then_some(()));

@@ -345,12 +345,14 @@ fn abandoned_cuts_block_no_later_one_and_lose_no_changes() {
 #[test]
 fn cut_fails_if_a_node_dies_and_succeeds_once_its_files_are_deleted() {
     for victim in [2, 0] {
-        let mut cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=4000");
+        let mut cluster = Cluster::with_options(3, "memory=64M");
         add_ballast(&cluster, 3);
         let opened = source(&cluster, 0).open(None).unwrap();
         cluster.kill(victim);
-        cluster.open(1, "ballast1").write_all_at(b"unaffected", 0).unwrap();
-        let error = stream_error(opened);
+        let error = cluster.expel_during(victim, || {
+            cluster.open(1, "ballast1").write_all_at(b"unaffected", 0).unwrap();
+            stream_error(opened)
+        });
         match victim {
             0 => assert!(matches!(error, CutError::Connection(_)), "{error}"),
             _ => assert!(matches!(error, CutError::Interrupted(_)), "{error}"),

@@ -7,7 +7,8 @@ use scifs_harness::{Cluster, wait_for};
 
 use super::process::{Process, Reply, Spawn, TIMEOUT, value};
 
-const OPTIONS: &str = "memory=128M,failure_timeout_ms=3000";
+/// For the tests that wait until the lease of a single node runs out. No other node can expel it.
+const SHORT_TIMEOUT: &str = "memory=128M,failure_timeout_ms=3000";
 
 /// The commands that map a file on the FUSE path and on the fast path. Each maps a file of the same name.
 const PATHS: [&str; 2] = ["map", "share"];
@@ -30,14 +31,17 @@ fn wait_until_suspended(pid: &str) {
 
 #[test]
 fn processes_of_an_expelled_node_never_read_stale_pages() {
-    let cluster = Cluster::with_options(3, OPTIONS);
+    let cluster = Cluster::new(3);
     let mut others = PATHS.map(|path| writer(&cluster, 0, path).0);
     let mut fenced = PATHS.map(|path| writer(&cluster, 2, path));
     cluster.signal(2, Signal::STOP);
-    for ((path, other), (process, pid)) in PATHS.iter().zip(&mut others).zip(&mut fenced) {
-        // This completes when the owner has been expelled.
-        other.run(&format!("write_ones {path} {} 1", 3 * 4096));
-        other.run(&format!("store {path} 3 34"));
+    cluster.expel_during(2, || {
+        for (path, other) in PATHS.iter().zip(&mut others) {
+            other.run(&format!("write_ones {path} {} 1", 3 * 4096));
+            other.run(&format!("store {path} 3 34"));
+        }
+    });
+    for (path, (process, pid)) in PATHS.iter().zip(&mut fenced) {
         wait_until_suspended(pid);
         process.send(&format!("load {path} 3"));
         assert_eq!(process.recv(Duration::from_millis(100)), Reply::Pending, "{path}");
@@ -50,7 +54,7 @@ fn processes_of_an_expelled_node_never_read_stale_pages() {
 
 #[test]
 fn fenced_processes_keep_their_stores_and_can_be_killed() {
-    let cluster = Cluster::with_options(1, OPTIONS);
+    let cluster = Cluster::with_options(1, SHORT_TIMEOUT);
     let (mut victim, victim_pid) = writer(&cluster, 0, "share");
     // Exiting with an open descriptor would wait for the daemon to answer FLUSH.
     victim.run("close share");
@@ -72,7 +76,7 @@ fn fenced_processes_keep_their_stores_and_can_be_killed() {
 
 #[test]
 fn killing_a_stopped_daemon_lifts_the_fence() {
-    let mut cluster = Cluster::with_options(1, OPTIONS);
+    let mut cluster = Cluster::with_options(1, SHORT_TIMEOUT);
     let (mut process, pid) = writer(&cluster, 0, "share");
     cluster.signal(0, Signal::STOP);
     wait_until_suspended(&pid);

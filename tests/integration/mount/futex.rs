@@ -172,7 +172,7 @@ fn barrier_rejects_mismatched_counts_and_drops_cancelled_parties() {
 #[test]
 fn waiters_survive_the_failure_of_another_node() {
     const WORDS: usize = 6;
-    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=4000");
+    let cluster = Cluster::with_options(3, "memory=64M");
     let nodes: Vec<_> = (0..WORDS).map(|n| n % 2).collect();
     let mut waiters = start_processes(&cluster, &nodes);
     let mut parties = start_processes(&cluster, &[0, 1, 2]);
@@ -185,6 +185,7 @@ fn waiters_survive_the_failure_of_another_node() {
         party.run_until_blocked("barrier file b 4");
     }
     cluster.signal(2, Signal::KILL);
+    cluster.expel(2);
     let deadline = Instant::now() + TIMEOUT;
     while !others.iter_mut().all(|process| process.run("info file").contains(" nodes=2 ")) {
         assert!(Instant::now() < deadline, "the failure was not detected");

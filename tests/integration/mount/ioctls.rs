@@ -81,13 +81,13 @@ fn vectored_prefetch_returns_once_all_ranges_have_arrived() {
 
 #[test]
 fn blocked_prefetch_is_interruptible_and_reports_lost_pages() {
-    let (mut cluster, mut reader) = with_remote_pages("memory=128M,failure_timeout_ms=3000", 4);
+    let (mut cluster, mut reader) = with_remote_pages("memory=128M", 4);
     cluster.signal(1, Signal::STOP);
     reader.run_until_blocked("prefetchv file 2 1 1");
     reader.signal(Signal::INT);
     assert_eq!(reader.recv(TIMEOUT), EINTR);
     cluster.kill(1);
-    assert_eq!(reader.try_run("prefetchv file 2 1 1"), EIO);
+    assert_eq!(cluster.expel_during(1, || reader.try_run("prefetchv file 2 1 1")), EIO);
 }
 
 #[test]

@@ -201,7 +201,7 @@ fn locks_of_a_killed_process_are_released() {
 
 #[test]
 fn locks_of_a_killed_node_are_released() {
-    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=4000");
+    let cluster = Cluster::with_options(3, "memory=64M");
     let mut all = start_processes(&cluster, &[0, 1, 2], "file");
     all[2].run("lock file posix try write 0 10");
     all[2].run("lock file ofd try write 20 10");
@@ -211,6 +211,7 @@ fn locks_of_a_killed_node_are_released() {
     all[1].run_until_blocked("lock file ofd wait write 20 1");
     more[0].run_until_blocked("flock file shared wait");
     cluster.signal(2, Signal::KILL);
+    cluster.expel(2);
     assert_eq!(all[0].recv(TIMEOUT), value(0));
     assert_eq!(all[1].recv(TIMEOUT), value(0));
     assert_eq!(more[0].recv(TIMEOUT), value(0));

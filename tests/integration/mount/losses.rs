@@ -10,7 +10,7 @@ use scifs_harness::{Cluster, assert_success};
 use super::process::{EIO, Process, Spawn, value};
 use super::rollback::wait_for_members;
 
-const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000,replicate_ms=3600000";
+const OPTIONS: &str = "memory=64M,replicate_ms=3600000";
 const VICTIM: usize = 2;
 
 fn cluster(options: &str) -> Cluster {
@@ -29,6 +29,7 @@ fn start(cluster: &Cluster, commands: &[&str]) -> Process {
 
 fn expel_victim(cluster: &Cluster, meanwhile: impl FnOnce()) {
     cluster.signal(VICTIM, Signal::STOP);
+    cluster.expel(VICTIM);
     wait_for_members(cluster, &[0, 1]);
     meanwhile();
     cluster.signal(VICTIM, Signal::CONT);
@@ -55,7 +56,7 @@ fn check_closed_files(victim_options: &str) {
     start(&cluster, &["open f written rw", "pwrite f 0 7", "close f"]);
     start(&cluster, &["open f mapped rw", "truncate f 4096", "map f 1", "store f 0 7", "close f"]);
     let _still_open = start(&cluster, &["open f new rw", "pwrite f 0 7", "rename new replaced"]);
-    cluster.kill(VICTIM);
+    cluster.crash(VICTIM);
     wait_for_members(&cluster, &[0, 1]);
     for name in ["written", "mapped", "replaced"] {
         assert_eq!(fs::read(cluster.path(0, name)).unwrap().first(), Some(&7), "{name}");
@@ -189,7 +190,7 @@ fn process_that_loses_its_lock_in_a_rollback_cannot_rename() {
     holder.open("file");
     holder.run("flock file exclusive try");
     let _writer = start(&cluster, &["open f file rw", "pwrite f 0 1"]);
-    cluster.kill(VICTIM);
+    cluster.crash(VICTIM);
     wait_for_members(&cluster, &[0, 1]);
     cluster.open(1, "file").lock().unwrap();
     cluster.open(0, "spare");

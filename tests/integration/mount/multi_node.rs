@@ -312,7 +312,7 @@ fn file_extends_with_zeros_after_its_home_dies() {
     }
     cluster.kill(2);
     assert!(
-        fs::read(cluster.path(0, names[0])).is_err(),
+        cluster.expel_during(2, || fs::read(cluster.path(0, names[0]))).is_err(),
         "the read must fail once the node is declared dead"
     );
     let [truncated, allocated, written] = names.map(|name| cluster.open(0, name));
@@ -346,7 +346,7 @@ fn node_dying_during_an_append_does_not_block_other_appenders() {
     cluster.kill(2);
     dying.join().unwrap();
     // A partial write to a page whose home was the dead node.
-    local.write_all(b"a line\n").unwrap();
+    cluster.expel_during(2, || local.write_all(b"a line\n").unwrap());
     local.write_all(&[2; PAGE]).unwrap();
     let size = local.metadata().unwrap().len();
     let mut last = [0; PAGE];

@@ -1,4 +1,4 @@
-//! Nodes that are killed, or are stopped or isolated for longer than the failure timeout.
+//! Nodes that are killed, or are stopped or isolated until their lease has expired.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use scifs_harness::{Cluster, wait_for};
 use super::map::PAGE;
 use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
-const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000";
+const OPTIONS: &str = "memory=64M";
 /// An upper bound for accessing a resident page, even on a loaded machine.
 const LOCAL_ACCESS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,6 +52,27 @@ fn expect_ok_or_lost(process: &mut Process, command: &str) {
 }
 
 #[test]
+fn failpoint_ends_the_lease_of_a_node_and_expels_it_long_before_the_timeout() {
+    let cluster = Cluster::with_options(2, "memory=64M,failure_timeout_ms=600000");
+    let mut process = start_processes(&cluster, 2).remove(1);
+    process.run("store file 1 11");
+    let status = format!("/proc/{}/status", process.run("pid"));
+    cluster.signal(1, Signal::STOP);
+    cluster.expel(1);
+    assert_eq!(cluster.nodes()[0].members(), ["n1"]);
+    let is_suspended = || fs::read_to_string(&status).unwrap().to_lowercase().contains("state:\tt");
+    wait_for("the process to be suspended", || is_suspended().then_some(()));
+
+    // The node cannot learn of its expulsion, so only its clock tells it that it must not serve.
+    cluster.signal(0, Signal::STOP);
+    cluster.signal(1, Signal::CONT);
+    assert_eq!(cluster.nodes()[1].status()["standing"], "isolated");
+    cluster.signal(0, Signal::CONT);
+    wait_until_rejoined(&cluster, 1);
+    assert_eq!(process.run("load file 1"), "11");
+}
+
+#[test]
 fn expelled_node_rejoins_without_stale_data() {
     let cluster = Cluster::with_options(3, OPTIONS);
     let mut all = start_processes(&cluster, 2);
@@ -73,7 +94,9 @@ fn expelled_node_rejoins_without_stale_data() {
 
     cluster.signal(2, Signal::STOP);
     waiter.run_until_blocked("pread file 1");
-    assert_eq!(expect_ok_or_eio(&mut all[0], "store file 1 111"), value(0));
+    cluster.expel_during(2, || {
+        assert_eq!(expect_ok_or_eio(&mut all[0], "store file 1 111"), value(0));
+    });
     assert_eq!(expect_ok_or_eio(&mut all[1], "pwrite file 6 222"), value(8));
     assert_eq!(expect_ok_or_eio(&mut all[1], "store file 12 333"), value(0));
     assert_eq!(expect_ok_or_eio(&mut writer, "truncate other 4096"), value(0));
@@ -126,8 +149,7 @@ fn expelled_node_returns_its_pages_unless_they_were_replaced() {
     }
 
     cluster.signal(2, Signal::STOP);
-    // This completes when the victim has been expelled.
-    assert_eq!(other.try_run("pread written 0"), EIO);
+    assert_eq!(cluster.expel_during(2, || other.try_run("pread written 0")), EIO);
     other.run("fill overwritten 2 1 2");
     other.run(&format!("truncate truncated {}", 4 * PAGE));
     other.run(&format!("truncate truncated {}", 16 * PAGE));
@@ -160,9 +182,9 @@ fn pages_return_although_another_node_has_crashed_meanwhile() {
     all[3].run("store file 3 13");
     all[4].run("store file 4 14");
     cluster.signal(3, Signal::STOP);
-    assert_eq!(all[0].try_run("pread file 3"), EIO);
+    assert_eq!(cluster.expel_during(3, || all[0].try_run("pread file 3")), EIO);
     cluster.kill(4);
-    assert_eq!(all[0].try_run("pread file 4"), EIO);
+    assert_eq!(cluster.expel_during(4, || all[0].try_run("pread file 4")), EIO);
     cluster.signal(3, Signal::CONT);
     wait_until_rejoined(&cluster, 3);
     assert_eq!([3, 4].map(|page| all[3].try_run(&format!("pread file {page}"))), [value(13), EIO]);
@@ -183,13 +205,13 @@ fn failed_accesses_do_not_damage_the_data_of_expelled_nodes() {
     holder.run("truncate log 4");
     holder.run("write_ones log 4 2");
     cluster.signal(3, Signal::STOP);
-    assert_eq!(other.try_run("pread file 3"), EIO);
+    assert_eq!(cluster.expel_during(3, || other.try_run("pread file 3")), EIO);
     other.open("log");
     assert_eq!(other.try_run("pwrite log 9 2"), EIO, "the last page is unavailable");
 
     // Only the home knows that the holder's copy is still current.
     cluster.signal(4, Signal::STOP);
-    assert_eq!(other.try_run("pread file 4"), EIO);
+    assert_eq!(cluster.expel_during(4, || other.try_run("pread file 4")), EIO);
     cluster.signal(3, Signal::CONT);
     wait_until_rejoined(&cluster, 3);
     holder.run("share file 5");
@@ -213,8 +235,10 @@ fn pages_lost_with_a_stopped_node_can_be_overwritten() {
     sharer.open("file");
     sharer.run("share file 16");
     cluster.signal(2, Signal::STOP);
-    expect_ok_or_lost(&mut all[0], "pread file 1");
-    expect_ok_or_lost(&mut all[1], "load file 2");
+    cluster.expel_during(2, || {
+        expect_ok_or_lost(&mut all[0], "pread file 1");
+        expect_ok_or_lost(&mut all[1], "load file 2");
+    });
     assert_eq!(expect_ok_or_eio(&mut all[0], "flock file exclusive wait"), value(0));
     assert_eq!(expect_ok_or_eio(&mut all[0], "fill file 1 1 7"), value(1), "full-page overwrite");
     assert_eq!(expect_ok_or_eio(&mut all[0], "check file 1 1 7"), value(1));
@@ -238,9 +262,11 @@ fn unlinked_file_on_an_expelled_node_never_shows_another_files_data() {
     process.open("gone");
     process.run("fill gone 0 4 1");
     cluster.signal(2, Signal::STOP);
-    fs::remove_file(cluster.path(0, "gone")).unwrap();
-    let mut others = start_processes(&cluster, 1);
-    expect_ok_or_eio(&mut others[0], "pwrite file 1 1");
+    cluster.expel_during(2, || {
+        fs::remove_file(cluster.path(0, "gone")).unwrap();
+        let mut others = start_processes(&cluster, 1);
+        expect_ok_or_eio(&mut others[0], "pwrite file 1 1");
+    });
     cluster.signal(2, Signal::CONT);
     // The node may serve its own copy until it learns that it was expelled.
     let deadline = Instant::now() + TIMEOUT;
@@ -269,20 +295,23 @@ fn survivors_make_progress_after_a_node_is_killed() {
         }
         all[victim].run("lock file posix try write 0 0");
         cluster.signal(victim, Signal::KILL);
-        for node in (0..3).filter(|node| *node != victim) {
-            for command in ["pread file 1", "pwrite file 2 2", "lock file posix wait write 0 0", "size file"]
-            {
-                expect_ok_or_lost(&mut all[node], command);
+        cluster.expel_during(victim, || {
+            for node in (0..3).filter(|node| *node != victim) {
+                for command in
+                    ["pread file 1", "pwrite file 2 2", "lock file posix wait write 0 0", "size file"]
+                {
+                    expect_ok_or_lost(&mut all[node], command);
+                }
+                expect_ok_or_eio(&mut all[node], "lock file posix try none 0 0");
+                expect_ok_or_eio(&mut all[node], &format!("list {}", cluster.mountpoint(node).display()));
             }
-            expect_ok_or_eio(&mut all[node], "lock file posix try none 0 0");
-            expect_ok_or_eio(&mut all[node], &format!("list {}", cluster.mountpoint(node).display()));
-        }
+        });
     }
 }
 
 #[test]
 fn node_without_quorum_blocks_until_its_peers_return() {
-    let cluster = Cluster::with_options(3, OPTIONS);
+    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=4000");
     let mut all = start_processes(&cluster, 3);
     all[2].run("store file 1 11");
     all[2].run("store file 2 12");
@@ -365,11 +394,14 @@ fn expelled_node_grants_no_queued_waiter_and_its_holders_cannot_write() {
     writer.run("size lock");
 
     cluster.signal(2, Signal::STOP);
-    let mut successor = start(0);
-    for (holder, [lock, unlock]) in holders.iter_mut().zip(kinds) {
-        successor.run(lock);
-        holder.run_until_blocked(unlock);
-    }
+    let _successor = cluster.expel_during(2, || {
+        let mut successor = start(0);
+        for (holder, [lock, unlock]) in holders.iter_mut().zip(kinds) {
+            successor.run(lock);
+            holder.run_until_blocked(unlock);
+        }
+        successor
+    });
     // With its peers stopped, the node cannot learn of its expulsion before it has handled the unlocks.
     cluster.signal(0, Signal::STOP);
     cluster.signal(1, Signal::STOP);
@@ -407,7 +439,7 @@ fn descendants_and_heirs_of_an_expelled_lock_holder_cannot_write() {
     successor.open("b.lock");
     assert_eq!(successor.try_run("flock b.lock exclusive try"), EAGAIN);
     cluster.signal(2, Signal::STOP);
-    successor.run("flock b.lock exclusive wait");
+    cluster.expel_during(2, || successor.run("flock b.lock exclusive wait"));
     cluster.signal(2, Signal::CONT);
     wait_until_rejoined(&cluster, 2);
     assert_eq!([grandchild.try_run("pwrite a 0 2"), daemon.try_run("pwrite b 0 2")], [EIO, EIO]);
@@ -452,7 +484,7 @@ fn mutex_never_returns_without_the_lazy_stores_that_it_protected() {
     for (writer, layout) in writers.iter_mut().zip(layouts) {
         update(writer, layout, 3);
     }
-    // `scifs status` would wait for the stopped node.
+    cluster.expel(2);
     wait_for("the expulsion", || readers[0].run("info lazy").contains("nodes=2 ").then_some(()));
     cluster.signal(2, Signal::CONT);
     wait_for("the rejoin", || (cluster.status(0)["members"].as_array()?.len() == 3).then_some(()));

@@ -14,7 +14,7 @@ use super::map::{Map, PAGE, store_unflushed};
 const MIB: usize = 1 << 20;
 
 /// Only a sync, a close or a shortage of memory causes a flush.
-const NO_FLUSH: &str = "replicas=2,replicate_ms=600000,failure_timeout_ms=3000";
+const NO_FLUSH: &str = "replicas=2,replicate_ms=600000";
 
 fn start(nodes: usize, options: &str) -> Cluster {
     Cluster::with_options(nodes, &format!("memory=64M,voters=5,{NO_FLUSH},{options}"))
@@ -67,7 +67,7 @@ fn synced_data_survives_successive_crashes_because_replicas_are_rebuilt() {
             map.store(victim * PAGE, b"newer");
             cluster.open(0, name).sync_all().unwrap();
         }
-        cluster.kill(victim);
+        cluster.crash(victim);
         wait_for_state(&cluster, 0, victim, 0);
     }
     assert_contents(&cluster, 1, "file", &data);
@@ -80,7 +80,8 @@ fn three_replicas_survive_two_simultaneous_crashes() {
     let data = pattern(24 * MIB, 2);
     write_synced(&cluster, 4, "file", &data).unwrap();
     cluster.kill(4);
-    cluster.kill(3);
+    cluster.crash(3);
+    cluster.expel(4);
     wait_for_state(&cluster, 0, 3, 0);
     assert_contents(&cluster, 0, "file", &data);
 }
@@ -100,7 +101,8 @@ fn losing_all_replicas_gives_errors_until_the_file_is_overwritten() {
     written.sync_all().unwrap();
     drop(written);
     cluster.kill(4);
-    cluster.kill(3);
+    cluster.crash(3);
+    cluster.expel(4);
     wait_for_state(&cluster, 0, 3, 1);
     let file = cluster.open(0, "file");
     let mut lost = further_offsets.filter(|offset| file.read_exact_at(&mut [0], *offset).is_err()).count();
@@ -127,7 +129,7 @@ fn sync_fails_with_too_few_nodes_until_one_joins() {
     cluster.add();
     wait_for_state(&cluster, 1, 3, 0);
     cluster.open(0, "file").sync_all().unwrap();
-    cluster.kill(0);
+    cluster.crash(0);
     wait_for_state(&cluster, 1, 2, 0);
     assert_contents(&cluster, 1, "file", &data);
 }
@@ -136,7 +138,7 @@ fn sync_fails_with_too_few_nodes_until_one_joins() {
 fn allocation_fails_if_the_file_cannot_be_replicated() {
     let mut cluster = start(3, "replicas=1");
     write_synced(&cluster, 2, "file", &pattern(MIB, 1)).unwrap();
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_state(&cluster, 0, 2, 0);
     // The lost pages keep the file from getting its replicas.
     set_replicas(&cluster, 0, "file", "2");
@@ -162,7 +164,7 @@ fn synchronous_writes_and_files_that_become_replicated_survive() {
         options.append(true).custom_flags(nix::libc::O_DSYNC).open(cluster.path(2, "file")).unwrap();
     log.write_all(b"appended").unwrap();
     data.extend(b"appended");
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_state(&cluster, 0, 2, 0);
     assert_contents(&cluster, 0, "file", &data);
 }
@@ -173,7 +175,7 @@ fn unsynced_writes_follow_in_the_background() {
     let data = pattern(MIB, 6);
     store_unflushed(&cluster.path(2, "file"), &data);
     wait_for("the flush", || (cluster.status(0)["replication"]["unflushed_files"] == 0).then_some(()));
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_state(&cluster, 0, 2, 0);
     assert_contents(&cluster, 0, "file", &data);
 }
@@ -185,7 +187,11 @@ fn replicas_spread_beyond_the_writers_memory_and_fail_cleanly_when_none_is_left(
     write_synced(&cluster, 4, "file", &data).unwrap();
     assert_eq!(write_synced(&cluster, 4, "excess", &pattern(60 * MIB, 8)), Err(Errno::NOSPC));
     fs::remove_file(cluster.path(4, "excess")).unwrap();
-    cluster.kill(4);
+    // A repair that finds no memory is repeated only much later.
+    for node in 0..5 {
+        wait_for("the deletion", || (cluster.status(node)["replication"]["files"] == 1).then_some(()));
+    }
+    cluster.crash(4);
     wait_for_state(&cluster, 0, 4, 0);
     assert_contents(&cluster, 0, "file", &data);
 }
@@ -204,7 +210,7 @@ fn leaving_nodes_pass_on_their_replicas_and_unsynced_writes() {
     // There is no time for a repair.
     assert_eq!(cluster.status(0)["replication"]["under_replicated_files"], 0);
     wait_for_state(&cluster, 0, 3, 0);
-    cluster.kill(2);
+    cluster.crash(2);
     wait_for_state(&cluster, 0, 2, 0);
     // The last node has no room for a second copy, and needs none.
     assert!(cluster.unmount(1));
@@ -220,7 +226,7 @@ fn sync_outlasts_a_paused_replica_whose_stale_pages_never_return() {
     write_synced(&cluster, 0, "file", &pattern(16 * MIB, 10)).unwrap();
     cluster.signal(2, Signal::STOP);
     let data = pattern(16 * MIB, 11);
-    write_synced(&cluster, 0, "file", &data).unwrap();
+    cluster.expel_during(2, || write_synced(&cluster, 0, "file", &data).unwrap());
     cluster.signal(2, Signal::CONT);
     wait_for_state(&cluster, 0, 3, 0);
     assert!(wait_for("the rejoin", || fs::read(cluster.path(2, "file")).ok()) == data);

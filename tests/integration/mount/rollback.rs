@@ -7,7 +7,7 @@ use scifs_harness::{Cluster, wait_for};
 use super::map::PAGE;
 use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
-const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000,replicas=2";
+const OPTIONS: &str = "memory=64M,replicas=2";
 const NO_BACKGROUND_FLUSH: &str = "replicate_ms=3600000";
 const VICTIM: usize = 2;
 /// The commands that map a file through the page cache and through the fast path.
@@ -48,7 +48,7 @@ pub(super) fn wait_for_members(cluster: &Cluster, nodes: &[usize]) {
 }
 
 fn kill_victim(cluster: &mut Cluster) {
-    cluster.kill(VICTIM);
+    cluster.crash(VICTIM);
     wait_for_members(cluster, &[0, 1]);
 }
 
@@ -133,9 +133,11 @@ fn accesses_that_wait_for_the_failed_node_never_see_the_restored_page() {
             process.send(access);
         }
     }
-    for processes in &mut readers {
-        assert_eq!(processes.each_mut().map(|process| process.recv(TIMEOUT)), [EIO, SIGBUS, SIGBUS]);
-    }
+    cluster.expel_during(VICTIM, || {
+        for processes in &mut readers {
+            assert_eq!(processes.each_mut().map(|process| process.recv(TIMEOUT)), [EIO, SIGBUS, SIGBUS]);
+        }
+    });
     assert_eq!(start(&cluster, 0, &[]).run("pread file 1"), "11");
 }
 
@@ -145,6 +147,7 @@ fn expelled_writer_is_fenced_when_it_rejoins() {
     let mut writer = start_writer(&cluster);
     let mut mappers = MAPPINGS.map(|map| start(&cluster, VICTIM, &[map, "store file 1 21"]));
     cluster.signal(VICTIM, Signal::STOP);
+    cluster.expel(VICTIM);
     wait_for_members(&cluster, &[0, 1]);
     assert_eq!(start(&cluster, 0, &[]).run("pread file 1"), "11");
     cluster.signal(VICTIM, Signal::CONT);
@@ -275,6 +278,7 @@ fn sqlite_keeps_every_acknowledged_commit_when_its_node_dies() {
         cluster.kill(VICTIM);
         let acked =
             30 + std::iter::from_fn(|| matches!(writer.recv(TIMEOUT), Reply::Ok(_)).then_some(())).count();
+        cluster.expel(VICTIM);
         wait_for_members(&cluster, &[0, 1]);
         let report = cluster.spawn(0).run(&format!("sqlite_check {}", cluster.path(0, "db").display()));
         // One more commit may have been in progress.

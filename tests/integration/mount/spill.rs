@@ -370,7 +370,7 @@ fn a_leaving_node_hands_over_its_spilled_pages_if_they_fit() {
 fn an_expelled_node_returns_its_spilled_pages_unless_they_were_replaced() {
     let sandbox = Sandbox::new("spill-rejoin");
     let pages = 2 * NODE_PAGES;
-    let mut cluster = start(1, &sandbox.mkdir("spill"), "failure_timeout_ms=4000");
+    let mut cluster = start(1, &sandbox.mkdir("spill"), "");
     drop(create(&cluster, 0, "file", pages));
     for _ in 0..2 {
         cluster.add();
@@ -378,8 +378,7 @@ fn an_expelled_node_returns_its_spilled_pages_unless_they_were_replaced() {
     wait_for("the voters", || (cluster.status(1)["failures_tolerated"] == 1).then_some(()));
     let mut other = open(&cluster, 1, "file");
     cluster.signal(0, Signal::STOP);
-    // This completes when the node has been expelled.
-    assert_eq!(other.try_run("pread file 0"), EIO);
+    assert_eq!(cluster.expel_during(0, || other.try_run("pread file 0")), EIO);
     assert_eq!(other.try_run("fill file 0 8 2"), value(8));
     cluster.signal(0, Signal::CONT);
     wait_until_rejoined(&cluster, 0);
@@ -394,13 +393,12 @@ fn an_expelled_node_returns_its_spilled_pages_unless_they_were_replaced() {
 fn spilled_replicas_survive_a_crash_of_the_writer() {
     let sandbox = Sandbox::new("spill-replicas");
     let pages = 2 * NODE_PAGES;
-    let mut cluster = start(3, &sandbox.mkdir("spill"), "replicas=2,failure_timeout_ms=4000");
+    let mut cluster = start(3, &sandbox.mkdir("spill"), "replicas=2");
     let mut writer = create(&cluster, 2, "file", pages);
     writer.run("fsync file");
     assert_eq!(writer.try_run(&format!("fill file 0 {pages} 2")), value(pages));
     writer.run("fsync file");
-    cluster.kill(2);
-    wait_for("the expulsion", || (cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    cluster.crash(2);
     check(&cluster, 0, "file", pages, 2);
 }
 

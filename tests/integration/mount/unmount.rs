@@ -79,7 +79,7 @@ fn daemons_own_descriptor_does_not_block_unmount() {
 
 #[test]
 fn killed_daemon_exits_despite_a_descriptor_on_its_own_mount() {
-    let mut cluster = Cluster::in_environment(2, "memory=128M,failure_timeout_ms=1000", FORCE_BARRIER);
+    let mut cluster = Cluster::in_environment(2, "memory=128M", FORCE_BARRIER);
     let [_other, mut process] = start_contenders(&cluster);
     cluster.kill(1);
     assert_eq!(process.try_run("store file 5 5"), SIGBUS);

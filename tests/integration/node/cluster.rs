@@ -5,7 +5,7 @@ use scifs_harness::{Sandbox, wait_for};
 
 /// A failure timeout long enough to avoid false positives on a loaded host.
 const LONG_TIMEOUT: &str = "listen=127.0.0.1:0,failure_timeout_ms=10000";
-/// A shorter failure timeout, for tests that wait for failure detection.
+/// A shorter failure timeout, for the tests of failure detection itself. All others use the failpoint.
 const SHORT_TIMEOUT: &str = "listen=127.0.0.1:0,failure_timeout_ms=4000";
 
 #[test]

@@ -114,7 +114,7 @@ fn truncation_in_a_folio_frees_and_zeroes_only_the_tail() {
 
 #[test]
 fn a_replica_and_a_checkpoint_have_the_stores_to_huge_folios() {
-    let mut cluster = Cluster::with_options(3, "memory=64M,replicas=2,failure_timeout_ms=3000");
+    let mut cluster = Cluster::with_options(3, "memory=64M,replicas=2");
     let image = cluster.sandbox().path("image");
     let mountpoint = cluster.mountpoint(1).display().to_string();
     let mut process = fill(&cluster, PAGES);
@@ -126,7 +126,8 @@ fn a_replica_and_a_checkpoint_have_the_stores_to_huge_folios() {
     }
     let expected = fs::read(cluster.path(0, "file")).unwrap();
     cluster.kill(0);
-    assert!(wait_for("the replica", || fs::read(cluster.path(1, "file")).ok()) == expected);
+    let read = || wait_for("the replica", || fs::read(cluster.path(1, "file")).ok());
+    assert!(cluster.expel_during(0, read) == expected);
 
     let restored = Cluster::with_options(2, "memory=64M");
     restored.sandbox().ok(&["restore", &image, &restored.mountpoint(0).display().to_string()]);

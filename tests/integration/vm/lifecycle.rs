@@ -83,7 +83,7 @@ fn pages_are_revoked_from_a_stopped_process() {
 
 #[test]
 fn a_peer_failure_yields_correct_data_or_sigbus() {
-    let mut cluster = Cluster::with_options(3, "memory=128M,failure_timeout_ms=4000");
+    let mut cluster = Cluster::new(3);
     let mut a = attached_process(&cluster, 0, 16);
     let mut b = attached_process(&cluster, 1, 16);
     for page in 0..16 {
@@ -92,11 +92,13 @@ fn a_peer_failure_yields_correct_data_or_sigbus() {
     assert_eq!(a.try_run("load file 0"), value(100));
     cluster.kill(1);
     assert_eq!(a.try_run("load file 0"), value(100));
-    for page in 1..16 {
-        let answer = a.try_run(&format!("child load file {page}"));
-        let allowed = [value(page + 100), value("died 7")];
-        assert!(allowed.contains(&answer), "page {page}: {answer:?}");
-    }
+    cluster.expel_during(1, || {
+        for page in 1..16 {
+            let answer = a.try_run(&format!("child load file {page}"));
+            let allowed = [value(page + 100), value("died 7")];
+            assert!(allowed.contains(&answer), "page {page}: {answer:?}");
+        }
+    });
     a.run("store file 0 7");
     assert_eq!(a.try_run("load file 0"), value(7));
 }

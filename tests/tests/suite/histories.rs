@@ -7,7 +7,8 @@ use rustix::process::Signal;
 use scifs_harness::{ChildGuard, Cluster, Daemon, Sandbox, run, try_wait_for, wait_for};
 use scios::sample_size;
 
-const OUTAGE_OPTIONS: &str = "memory=128M,failure_timeout_ms=3000";
+/// A node that is cut off keeps running, so only a real timeout can end its lease.
+const PARTITION_OPTIONS: &str = "memory=128M,failure_timeout_ms=3000";
 
 fn histories(nodes: &[Daemon], trials: usize, crossings: usize) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_histories"));
@@ -33,8 +34,9 @@ fn wait_until_settled(nodes: &[Daemon]) {
     }
 }
 
-/// Checks histories during which the last node is expelled and joins again.
-fn check_outage(nodes: &[Daemon], begin: impl FnOnce(), end: impl FnOnce()) {
+/// Checks histories during which the last node is expelled and joins again. `begin` starts the outage, and
+/// then calls its argument, which makes changes on the other nodes.
+fn check_outage(nodes: &[Daemon], begin: impl FnOnce(&mut dyn FnMut()), end: impl FnOnce()) {
     let mut command = histories(nodes, 12, 0);
     command.args(["--outage", "--warm-passes=20"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = ChildGuard(command.spawn().unwrap());
@@ -43,9 +45,11 @@ fn check_outage(nodes: &[Daemon], begin: impl FnOnce(), end: impl FnOnce()) {
     assert_eq!(lines.next().unwrap(), "warm");
     wait_for("leases", || (nodes[2].status()["mount"]["cache_leases"].as_u64()? > 0).then_some(()));
 
-    begin();
-    writeln!(input).unwrap();
-    let progress = lines.next().unwrap_or_default();
+    let mut progress = String::new();
+    begin(&mut || {
+        writeln!(input).unwrap();
+        progress = lines.next().unwrap_or_default();
+    });
     let expulsion = try_wait_for("the expulsion", || (nodes[0].members().len() == 2).then_some(()));
     // The program cannot exit while it has files open on a stopped daemon, so no assertion may precede this.
     end();
@@ -76,8 +80,12 @@ fn crossed_mkdir_and_rename_do_not_deadlock() {
 
 #[test]
 fn histories_are_linearizable_through_a_pause() {
-    let cluster = Cluster::with_options(3, OUTAGE_OPTIONS);
-    check_outage(cluster.nodes(), || cluster.signal(2, Signal::STOP), || cluster.signal(2, Signal::CONT));
+    let cluster = Cluster::new(3);
+    let pause = |changes: &mut dyn FnMut()| {
+        cluster.signal(2, Signal::STOP);
+        cluster.expel_during(2, changes);
+    };
+    check_outage(cluster.nodes(), pause, || cluster.signal(2, Signal::CONT));
 }
 
 #[test]
@@ -85,7 +93,7 @@ fn histories_are_linearizable_through_a_partition() {
     let sandbox = Sandbox::new("partition");
     let secret = sandbox.file("secret", b"0123456789abcdefghijklmnopqrstuv", 0o600);
     let start = |name: &str, options: &str, wrapper: &[&str]| {
-        let options = format!("{OUTAGE_OPTIONS},secret={secret},{options}");
+        let options = format!("{PARTITION_OPTIONS},secret={secret},{options}");
         let wrapper: Vec<_> = wrapper.iter().map(|word| word.to_string()).collect();
         let mut node = Daemon::mount(&sandbox, name, &options, &wrapper).unwrap();
         node.wait_until_ready().unwrap();
@@ -111,5 +119,9 @@ fn histories_are_linearizable_through_a_partition() {
     let set_port = |setting: &[&str]| {
         run(Command::new("nsenter").arg(&network).args(["ip", "link", "set", "n3"]).args(setting)).unwrap();
     };
-    check_outage(&nodes, || set_port(&["nomaster"]), || set_port(&["master", "bridge0"]));
+    let partition = |changes: &mut dyn FnMut()| {
+        set_port(&["nomaster"]);
+        changes();
+    };
+    check_outage(&nodes, partition, || set_port(&["master", "bridge0"]));
 }

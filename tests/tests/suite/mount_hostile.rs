@@ -12,7 +12,7 @@ use scifs_harness::{Cluster, binary, run};
 use scifs_tests::shared::map_mode::MapMode;
 use scifs_tests::toucher::{Reply, Toucher};
 
-const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000";
+const OPTIONS: &str = "memory=256M";
 /// Bound on any request. Covers failure detection, the membership change and a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for a killed process to exit on a loaded machine.
@@ -136,7 +136,13 @@ fn killing_a_process_blocked_in_a_fault_does_not_affect_others(mode: MapMode) {
     // The load blocks because the page's owner is stopped.
     clients[0].send("load 5");
     assert_eq!(clients[0].recv(Duration::from_millis(100)), Reply::TimedOut);
-    assert!(clients[0].kill(EXIT_TIMEOUT), "a client blocked in a page fault survived SIGKILL");
+    let mut kill = || clients[0].kill(EXIT_TIMEOUT);
+    let has_exited = match mode {
+        // On the FUSE path, the process exits only when its fault has ended.
+        MapMode::File => fixture.cluster.expel_during(1, kill),
+        MapMode::Vm => kill(),
+    };
+    assert!(has_exited, "a client blocked in a page fault survived SIGKILL");
     fixture.cluster.signal(1, Signal::CONT);
     let seen = clients[2].call("load 5", TIMEOUT);
     assert!(
@@ -189,7 +195,7 @@ fn stopped_node_is_expelled_and_rejoins(mode: MapMode) {
     expect_value(&mut clients[2], "store 6 8");
     expect_value(&mut clients[2], "lock");
     fixture.cluster.signal(2, Signal::STOP);
-    check_survivors_respond(&mut clients, &[0, 1]);
+    fixture.cluster.expel_during(2, || check_survivors_respond(&mut clients, &[0, 1]));
     check_mounts_usable(&fixture, &[0, 1], "during");
     fixture.cluster.signal(2, Signal::CONT);
     for request in ["load 5", "pread 6", "list"] {
@@ -232,7 +238,7 @@ fn check_node_kill(mode: MapMode, victim: usize) {
     // A page whose only copy is on a surviving node must be preserved.
     expect_value(&mut clients[others[0]], "store 9 11");
     fixture.cluster.signal(victim, Signal::KILL);
-    check_survivors_respond(&mut clients, &others);
+    fixture.cluster.expel_during(victim, || check_survivors_respond(&mut clients, &others));
     let mut fresh = fixture.spawn_client(others[0], "shared");
     expect_value(&mut fresh, "map");
     assert_eq!(expect_value(&mut fresh, "load 9"), 11);
@@ -261,6 +267,7 @@ fn node_killed_during_invalidation_exits_and_unmounts() {
     fixture.stop_in_kernel(2);
     fixture.cluster.signal(2, Signal::KILL);
     fixture.wait_for_exit(2);
+    fixture.cluster.expel(2);
     let reply = fixture.spawn_client(2, "shared").call("list", TIMEOUT);
     assert!(matches!(reply, Reply::Errno(_)) && reply.is_success_or_io_failure(), "{reply:?}");
     assert!(clients.iter_mut().all(|client| client.kill(EXIT_TIMEOUT)), "a client survived SIGKILL");
