@@ -12,10 +12,12 @@ mod built;
 mod cluster;
 mod daemon;
 mod expeller;
+pub mod files;
 mod janitor;
 mod mounts;
 pub mod process;
 mod sandbox;
+pub mod scripted;
 mod wait;
 
 use std::io;

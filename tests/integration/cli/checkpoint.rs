@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
-use rustix::process::Signal;
-use scifs::checkpoint::image::{self, WriteOptions};
-use scifs::daemon::control::RemoteSource;
-use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success, signal, wait_for};
+use rustix::fs::{FallocateFlags, fallocate};
+use scifs_harness::files::{MIB, describe, pattern};
+use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success, wait_for};
 use serde_json::Value;
 
 use super::heap::build;
 use super::programs::{Driver, install};
 
-pub(crate) const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 
 /// Creates an inode of every kind, with every property that a checkpoint keeps.
@@ -42,77 +38,12 @@ for path in [".", "a", "link"]:
 os.lchown("a/symlink", 7, 8); os.chmod("empty", 0)
 "#;
 
-/// Returns data in which every page is different.
-pub(crate) fn pattern(seed: u32, bytes: usize) -> Vec<u8> {
-    let page =
-        |page: usize| [seed, page as u32, u32::MAX, 0].map(u32::to_le_bytes).concat().repeat(PAGE / 16);
-    (0..bytes / PAGE).map(page).collect::<Vec<_>>().concat()
-}
-
 pub(super) fn populate(mountpoint: &str) {
     assert_success(
         &Command::new("python3").args(["-c", POPULATE]).current_dir(mountpoint).output().unwrap(),
         "python3",
     );
     fs::write(format!("{mountpoint}/data"), pattern(1, 3 * MIB)).unwrap();
-}
-
-/// Describes each path of a tree. Reading the address of a file assigns one.
-pub(super) fn describe(root: &str) -> BTreeMap<PathBuf, String> {
-    let mut tree = BTreeMap::new();
-    let mut first_names = BTreeMap::new();
-    let mut pending = vec![PathBuf::new()];
-    while let Some(name) = pending.pop() {
-        let path = Path::new(root).join(&name);
-        let it = path.symlink_metadata().unwrap();
-        let numbers = [it.mode().into(), it.uid().into(), it.gid().into(), it.nlink(), it.size(), it.rdev()];
-        let times = (it.accessed().unwrap(), it.modified().unwrap(), it.ctime(), it.ctime_nsec());
-        let first_name = first_names.entry(it.ino()).or_insert(name.clone());
-        let mut text =
-            format!("{first_name:?} {numbers:?} {times:?} {:?} {:?}", path.read_link().ok(), xattrs(&path));
-        if it.is_dir() {
-            let mut entries: Vec<_> =
-                path.read_dir().unwrap().map(|entry| name.join(entry.unwrap().file_name())).collect();
-            entries.sort();
-            pending.extend(entries);
-        } else if it.is_file() {
-            text += &contents(&File::open(&path).unwrap());
-        }
-        tree.insert(name, text);
-    }
-    tree
-}
-
-fn xattrs(path: &Path) -> BTreeMap<String, String> {
-    let mut buffer = [0; 1024];
-    let length = rustix::fs::llistxattr(path, &mut buffer).unwrap();
-    let listed = String::from_utf8_lossy(&buffer[..length]).into_owned();
-    let names = listed.split_terminator('\0').chain([
-        "user.scifs.address",
-        "user.scifs.consistency",
-        "user.scifs.replicas",
-    ]);
-    let get = |name: &str| {
-        let length = rustix::fs::lgetxattr(path, name, &mut buffer).ok()?;
-        Some((name.into(), String::from_utf8_lossy(&buffer[..length]).into()))
-    };
-    names.filter_map(get).collect()
-}
-
-/// Hashes the pages that are not zeros. It skips holes, and would take hours if those of `sparse` were lost.
-fn contents(file: &File) -> String {
-    let mut hasher = DefaultHasher::new();
-    let mut end = 0;
-    let mut buffer = vec![0; MIB];
-    while let Ok(start) = rustix::fs::seek(file, SeekFrom::Data(end)) {
-        let length = file.read_at(&mut buffer, start).unwrap();
-        let pages = (start..).step_by(PAGE).zip(buffer[..length].chunks(PAGE));
-        for page in pages.filter(|(_, page)| *page != &[0; PAGE][..page.len()]) {
-            page.hash(&mut hasher);
-        }
-        end = start + length as u64;
-    }
-    format!(" {:x}", hasher.finish())
 }
 
 /// Restores an image on a new cluster and describes it.
@@ -302,60 +233,6 @@ fn a_full_disk_leaves_the_previous_checkpoint() {
     sandbox.disk("remount,size=5M");
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
     assert_eq!(restored(&sandbox, "after", &image), describe(&mountpoint));
-}
-
-#[test]
-fn a_kill_during_a_checkpoint_leaves_the_previous_one() {
-    let sandbox = Sandbox::new("checkpoint-kill");
-    let mountpoint = sandbox.mount("n", "");
-    let image = format!("{}/image", sandbox.disk("size=128M"));
-    fs::write(format!("{mountpoint}/file"), pattern(1, 16 * MIB)).unwrap();
-    let before = describe(&mountpoint);
-    sandbox.ok(&["checkpoint", &mountpoint, &image]);
-    let overwrite = |seed| {
-        File::options()
-            .write(true)
-            .open(format!("{mountpoint}/file"))
-            .unwrap()
-            .write_all_at(&pattern(seed, 16 * MIB), 0)
-            .unwrap()
-    };
-
-    // The file size limit kills the command halfway through its pages.
-    overwrite(2);
-    let mut command = Command::new("env");
-    command.args([
-        "--default-signal",
-        "prlimit",
-        "--core=0",
-        &format!("--fsize={}", 24 * MIB),
-        scifs_harness::scifs_program(),
-    ]);
-    command.args(["checkpoint", &mountpoint, &image]).env("SCIFS_RUNTIME_DIR", sandbox.runtime());
-    assert_eq!(ChildGuard(command.spawn().unwrap()).wait_for_exit(), None);
-    assert_eq!(fs::metadata(&image).unwrap().len(), 24 * MIB as u64);
-    assert_eq!(restored(&sandbox, "first", &image), before);
-    sandbox.ok(&["checkpoint", &mountpoint, &image]);
-    let before = describe(&mountpoint);
-
-    // The node dies after its first pages, while a second writer is locked out.
-    overwrite(3);
-    let mut pid = sandbox.pid("n");
-    let mut kill = |_| {
-        if let Some(pid) = pid.take() {
-            sandbox.fails(&["checkpoint", "first", &image], 32, "in use by another checkpoint");
-            signal(pid, Signal::KILL);
-            wait_for("the node to exit", || sandbox.pid("n").is_none().then_some(()));
-        }
-    };
-    let result = image::write(
-        &RemoteSource::new(sandbox.socket("n")),
-        image.as_ref(),
-        WriteOptions::default(),
-        &mut kill,
-    );
-    assert!(result.unwrap_err().to_string().contains("cannot get a checkpoint from the node"));
-    assert_eq!(restored(&sandbox, "second", &image), before);
 }
 
 #[test]

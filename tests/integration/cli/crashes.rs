@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr};
 use rustix::process::Signal;
+use scifs_harness::files::pattern;
 use scifs_harness::{Cluster, assert_success, wait_for};
 use serde_json::Value;
 
-use super::checkpoint::pattern;
 use super::heap::build;
 use super::programs::Driver;
 use crate::mount::map::store_unflushed;

@@ -3,7 +3,7 @@
 mod bad_input;
 mod barriers;
 mod check;
-pub(crate) mod checkpoint;
+mod checkpoint;
 mod compact;
 mod containers;
 mod crashes;

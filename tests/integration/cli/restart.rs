@@ -10,12 +10,13 @@ use rustix::process::Signal;
 use scifs_control::Client;
 use scifs_control::reports::departure::Blocker;
 use scifs_control::reports::shutdown::ShutdownStep;
+use scifs_harness::files::{MIB, describe, pattern};
 use scifs_harness::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
 };
 use serde_json::Value;
 
-use super::checkpoint::{MIB, describe, pattern, populate};
+use super::checkpoint::populate;
 
 /// Returns the options of a node that saves its files in the sandbox's directory `name`.
 fn state_in(sandbox: &Sandbox, name: &str) -> String {

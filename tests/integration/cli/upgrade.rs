@@ -5,7 +5,6 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::process::{Command, Stdio};
 
-use scifs::checkpoint::image::Image;
 use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success};
 
 use super::heap::build;
@@ -108,9 +107,6 @@ fn an_older_image_joins_after_its_node_was_started_first_by_mistake() {
         assert_recorded_files(&sandbox.mount("a", &state_in(&sandbox, "older")));
         sandbox.ok(&["shutdown", "a"]);
     }
-    // Nodes that share a `join=` list start from the image with the highest version.
-    let version = |dir| Image::open(&sandbox.dir.join(dir).join("checkpoint.img")).unwrap().version();
-    assert!(version("older") < version("newer"));
     sandbox.mount("b", &state_in(&sandbox, "newer"));
     let mountpoint = sandbox.join("a", "b", &state_in(&sandbox, "older"));
     assert!(fs::exists(format!("{mountpoint}/c.heap")).unwrap());

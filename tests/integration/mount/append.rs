@@ -227,7 +227,7 @@ fn truncate_is_not_undone_by_a_late_size_extension() {
 fn append_ignores_a_stale_kernel_size_at_the_maximum() {
     let cluster = Cluster::new(2);
     let file = cluster.open(0, "log");
-    file.set_len(scifs::namespace::limits::FILE_BYTES_MAX).unwrap();
+    file.set_len(scios::limits::SEGMENT_BYTES_MAX).unwrap();
     let mut appender = std::fs::File::options().append(true).open(cluster.path(1, "log")).unwrap();
     file.set_len(0).unwrap();
     appender.write_all(b"entry").unwrap();

@@ -4,7 +4,6 @@ mod append;
 mod caches;
 mod clients;
 mod control;
-mod cut;
 // Release builds have no failpoints.
 #[cfg(debug_assertions)]
 mod failpoints;
@@ -21,7 +20,6 @@ mod multi_node;
 mod node_failure;
 mod out_of_memory;
 mod prefill;
-pub(crate) mod process;
 mod replicas;
 mod resize;
 mod rollback;
@@ -29,3 +27,5 @@ mod single_node;
 mod spill;
 mod truncate;
 mod unmount;
+
+pub(crate) use scifs_harness::scripted as process;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
+use scifs_harness::files::{MIB, pattern};
 use scifs_harness::{ChildGuard, Cluster, NODE_OPTIONS, Sandbox, TIMEOUT, libraries, wait_for};
 use serde_json::Value;
 
@@ -15,7 +16,6 @@ use super::map::PAGE;
 use super::node_failure::wait_until_rejoined;
 use super::out_of_memory::fill_with_retry;
 use super::process::{EIO, Process, Reply, SIGBUS, Spawn, value};
-use crate::cli::checkpoint::{MIB, pattern};
 use crate::cli::programs::compile_program;
 
 const NODE_PAGES: usize = 16 * MIB / PAGE;

@@ -20,13 +20,16 @@ mod conformance_sim;
 mod conformance_tcp;
 mod cuts_simulation;
 mod departure_simulation;
+mod fuse_kernel;
 mod futex_simulation;
 mod heap;
 mod histories;
+mod images;
 mod inodes_simulation;
 mod litmus;
 mod locks_simulation;
 mod messages_simulation;
+mod mount_cuts;
 mod mount_hostile;
 
 /// The model checker clones a cluster for each step, so it spends much of its time in the allocator.

@@ -20,8 +20,9 @@ const LAYERS: [&[&str]; 8] = [
     &["scios"],
 ];
 
-/// The daemon takes the longest to compile, so no other crates should have to wait for it.
-const DAEMON_USERS: [&str; 3] = ["cli", "tests", "tests/integration"];
+/// The daemon takes the longest to compile, so no other crates should have to wait for it. They may
+/// not depend on these users either, which would link it indirectly.
+const DAEMON_USERS: [&str; 2] = ["cli", "tests"];
 
 pub(super) fn check(runner: &Runner) -> Result<(), Error> {
     let output = output_of(&mut cargo(&["metadata", "--no-deps", "--format-version=1"]))?;
@@ -66,8 +67,10 @@ impl Dependency<'_> {
         if depth(used)? < depth(user)? {
             return Err(format!("{user} depends on {used}, which is above it; move what they share down"));
         }
-        if used == "scifs" && !DAEMON_USERS.contains(&user) {
-            return Err(format!("{user} depends on the daemon; move what it needs into control/"));
+        let links_daemon = used == "scifs" || DAEMON_USERS.contains(&used);
+        if links_daemon && !DAEMON_USERS.contains(&user) {
+            let hint = "move what it needs into control/ or tests/harness, or a test into tests/tests/suite";
+            return Err(format!("{user} links the daemon through its dependency on {used}; {hint}"));
         }
         Ok(())
     }
@@ -90,5 +93,8 @@ mod tests {
         assert!(check("client/abi", "heap").unwrap_err().contains("above it"));
         assert!(check("tools", "scios").unwrap_err().contains("in no layer"));
         assert!(check("cli/watch", "scifs").unwrap_err().contains("the daemon"));
+        for used in ["scifs", "tests", "cli"] {
+            assert!(check("tests/integration", used).unwrap_err().contains("the daemon"));
+        }
     }
 }

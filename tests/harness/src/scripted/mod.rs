@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, Signal, kill_process};
-use scifs_harness::{Cluster, libraries};
+
+use crate::{Cluster, libraries, scifs_program};
 
 /// An upper bound for any operation, even on a heavily loaded machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(crate) struct Process {
+#[derive(Debug)]
+pub struct Process {
     child: Child,
     commands: ChildStdin,
     replies: Receiver<String>,
@@ -23,7 +25,7 @@ pub(crate) struct Process {
 
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub enum Reply {
     Ok(String),
     Errno(i32),
     /// The process was killed by this signal.
@@ -32,22 +34,22 @@ pub(crate) enum Reply {
     Pending,
 }
 
-pub(crate) const EBADF: Reply = Reply::Errno(9);
-pub(crate) const EINVAL: Reply = Reply::Errno(22);
-pub(crate) const ENOTTY: Reply = Reply::Errno(25);
-pub(crate) const ETIMEDOUT: Reply = Reply::Errno(110);
-pub(crate) const EIO: Reply = Reply::Errno(5);
-pub(crate) const EINTR: Reply = Reply::Errno(4);
-pub(crate) const ENOSPC: Reply = Reply::Errno(28);
-pub(crate) const EAGAIN: Reply = Reply::Errno(11);
-pub(crate) const EDEADLK: Reply = Reply::Errno(35);
-pub(crate) const SIGBUS: Reply = Reply::Killed(7);
+pub const EBADF: Reply = Reply::Errno(9);
+pub const EINVAL: Reply = Reply::Errno(22);
+pub const ENOTTY: Reply = Reply::Errno(25);
+pub const ETIMEDOUT: Reply = Reply::Errno(110);
+pub const EIO: Reply = Reply::Errno(5);
+pub const EINTR: Reply = Reply::Errno(4);
+pub const ENOSPC: Reply = Reply::Errno(28);
+pub const EAGAIN: Reply = Reply::Errno(11);
+pub const EDEADLK: Reply = Reply::Errno(35);
+pub const SIGBUS: Reply = Reply::Killed(7);
 
-pub(crate) fn value(value: impl ToString) -> Reply {
+pub fn value(value: impl ToString) -> Reply {
     Reply::Ok(value.to_string())
 }
 
-pub(crate) trait Spawn {
+pub trait Spawn {
     /// Starts a scripted process that uses a node's mount.
     fn spawn(&self, node: usize) -> Process;
 }
@@ -63,20 +65,20 @@ impl Spawn for Cluster {
 const PYTHON: &str = "/usr/bin/python3";
 
 impl Process {
-    pub(crate) fn start(mountpoint: &Path) -> Self {
+    pub fn start(mountpoint: &Path) -> Self {
         Self::spawn(Command::new(PYTHON), mountpoint)
     }
 
     /// Starts a process under `scifs exec`.
-    pub(crate) fn start_preloaded(mountpoint: &Path) -> Self {
+    pub fn start_preloaded(mountpoint: &Path) -> Self {
         libraries();
-        let mut command = Command::new(scifs_harness::scifs_program());
+        let mut command = Command::new(scifs_program());
         command.args(["exec", "--", PYTHON]);
         Self::spawn(command, mountpoint)
     }
 
     /// Starts a process through a command that runs its further arguments.
-    pub(crate) fn start_under(wrapper: &[&str], mountpoint: &Path) -> Self {
+    pub fn start_under(wrapper: &[&str], mountpoint: &Path) -> Self {
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]).arg(PYTHON);
         Self::spawn(command, mountpoint)
@@ -87,7 +89,7 @@ impl Process {
             .args([
                 "-S",
                 "-c",
-                &format!("{}{}serve()", include_str!("process.py"), include_str!("../vm/sharing.py")),
+                &format!("{}{}serve()", include_str!("process.py"), include_str!("sharing.py")),
             ])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -104,12 +106,12 @@ impl Process {
     }
 
     /// Sends a command without waiting for its reply.
-    pub(crate) fn send(&mut self, command: &str) {
+    pub fn send(&mut self, command: &str) {
         // If the process has died, waiting for the reply reports that.
         let _ = writeln!(self.commands, "{command}");
     }
 
-    pub(crate) fn recv(&mut self, timeout: Duration) -> Reply {
+    pub fn recv(&mut self, timeout: Duration) -> Reply {
         match self.replies.recv_timeout(timeout) {
             Ok(line) => match line.split_once(' ') {
                 Some(("errno", number)) => Reply::Errno(number.parse().unwrap()),
@@ -124,13 +126,13 @@ impl Process {
     }
 
     /// Runs a command and returns its outcome.
-    pub(crate) fn try_run(&mut self, command: &str) -> Reply {
+    pub fn try_run(&mut self, command: &str) -> Reply {
         self.send(command);
         self.recv(TIMEOUT)
     }
 
     /// Runs a command that must succeed and returns its value.
-    pub(crate) fn run(&mut self, command: &str) -> String {
+    pub fn run(&mut self, command: &str) -> String {
         match self.try_run(command) {
             Reply::Ok(value) => value,
             other => panic!("{command}: {other:?}"),
@@ -138,17 +140,17 @@ impl Process {
     }
 
     /// Opens or creates a file in the mount for reading and writing. Commands refer to it by `name`.
-    pub(crate) fn open(&mut self, name: &str) {
+    pub fn open(&mut self, name: &str) {
         self.open_as(name, "rw");
     }
 
-    pub(crate) fn open_as(&mut self, name: &str, mode: &str) {
+    pub fn open_as(&mut self, name: &str, mode: &str) {
         let path = self.mountpoint.join(name);
         self.run(&format!("open {name} {} {mode}", path.display()));
     }
 
     /// Sends a command and returns once the process is blocked in a FUSE request.
-    pub(crate) fn run_until_blocked(&mut self, command: &str) {
+    pub fn run_until_blocked(&mut self, command: &str) {
         self.send(command);
         let deadline = Instant::now() + TIMEOUT;
         let wchan = format!("/proc/{}/wchan", self.child.id());
@@ -159,18 +161,18 @@ impl Process {
     }
 
     /// Counts the threads that are blocked in a FUSE request.
-    pub(crate) fn blocked_threads(&self) -> usize {
+    pub fn blocked_threads(&self) -> usize {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten();
         let wchans = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("wchan")).ok());
         wchans.filter(|wchan| wchan.contains("request_wait")).count()
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// Kills the process and returns whether it exited before the timeout.
-    pub(crate) fn kill(&mut self) -> bool {
+    pub fn kill(&mut self) -> bool {
         let _ = self.child.kill();
         let deadline = Instant::now() + TIMEOUT;
         while self.child.try_wait().unwrap().is_none() {

@@ -11,10 +11,9 @@ use scifs::checkpoint::source::{Cut, ExportedBody, ExportedInode, Inode, PageStr
 use scifs::daemon::control::RemoteSource;
 use scifs_control::Client;
 use scifs_control::reports::checkpoint::CutError;
+use scifs_harness::scripted::{Process, Spawn};
 use scifs_harness::{ChildGuard, Cluster, NODE_OPTIONS, Sandbox, assert_success, wait_for};
-
-use super::map::PAGE;
-use super::process::{Process, Spawn};
+use scios::limits::PAGE_BYTES as PAGE;
 
 /// More than a node reads ahead of a client.
 const BALLAST_BYTES: usize = 8 << 20;

@@ -1,4 +1,4 @@
-"""Fast-path commands for the test process. This file is appended to ../mount/process.py."""
+"""Fast-path commands for the test process. This file is appended to process.py."""
 
 import array  # noqa: F401 (socket imports it lazily, which may fail after `become`)
 import ctypes
