@@ -157,6 +157,11 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
 pub(crate) trait Findings: Serialize {
     fn tables(&self) -> Vec<Table>;
     fn is_empty(&self) -> bool;
+
+    /// Returns the workloads that have run without yielding a number.
+    fn unmeasured(&self) -> &[String] {
+        &[]
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -164,15 +169,20 @@ pub(crate) struct Report {
     title: String,
     rounds: u32,
     lines: Vec<Line>,
+    #[serde(skip)]
+    unmeasured: Vec<String>,
 }
 
 impl Report {
     pub(crate) fn new(title: String, rounds: u32) -> Self {
-        Self { title, rounds, lines: Vec::new() }
+        Self { title, rounds, lines: Vec::new(), unmeasured: Vec::new() }
     }
 
-    /// Adds a row, unless it has no measurements.
     pub(crate) fn add(&mut self, row: Row) {
+        let mut values = row.subject.typical.iter().chain(&row.baseline.typical);
+        if row.subject.typical.is_empty() || values.any(|nanos| !nanos.is_finite()) {
+            self.unmeasured.push(row.workload.clone());
+        }
         self.lines.extend(row.line());
     }
 }
@@ -189,7 +199,11 @@ impl Findings for Report {
     }
 
     fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.lines.is_empty() && self.unmeasured.is_empty()
+    }
+
+    fn unmeasured(&self) -> &[String] {
+        &self.unmeasured
     }
 }
 

@@ -1,11 +1,13 @@
 //! Tests of `scifs java` and the JVM adapter.
 
+use std::path::Path;
 use std::process::Command;
 
 use super::mounts::{scifs_program, with_timeout};
 use super::runner::Runner;
 use super::rust::Tests;
 use crate::error::{Context, Error, output_of};
+use crate::manual::page::read_text;
 use crate::once::Once;
 use crate::setup::{self, Capability};
 use crate::{bench, java};
@@ -87,6 +89,27 @@ pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
     let drawing = std::fs::read_to_string(&chart).context(|| format!("read {}", chart.display()))?;
     if !drawing.contains(">xz<") || !drawing.contains(">MUSCLE<") {
         runner.fail(&format!("the chart lacks an application:\n{drawing}"));
+    }
+    missing_program(runner, &chart)
+}
+
+/// Checks that a program that is not installed fails the benchmark, and loses its old bar.
+fn missing_program(runner: &Runner, chart: &Path) -> Result<(), Error> {
+    let table = chart.with_extension("tsv");
+    let old_rows = read_text(&table)? + "xsbench\t2.0\t1.0\t1.0\n";
+    std::fs::write(&table, old_rows).context(|| format!("write {}", table.display()))?;
+    let mut benchmark = bench::speed_up_command(&scifs_program());
+    benchmark.args(["applications", "--link", "lan", "--only", "xsbench", "--chart"]).arg(chart);
+    // A program of that name that someone has built must not be found. Debian has no package of it.
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::split_paths(&path).filter(|dir| !dir.join("XSBench").exists());
+    benchmark.env("PATH", std::env::join_paths(dirs).expect("the directories come from a PATH"));
+    let output = runner.confine(&benchmark).output().context(|| "start the benchmark".into())?;
+    let is_reported = String::from_utf8_lossy(&output.stdout).contains("FAILED xsbench");
+    if output.status.code() == Some(1) && is_reported && !read_text(&table)?.contains("xsbench") {
+        runner.pass();
+    } else {
+        runner.fail(&format!("a missing program must fail the benchmark and leave the chart: {output:?}"));
     }
     Ok(())
 }

@@ -5,7 +5,6 @@ import bench.Report.Row;
 import bench.SpeedUps.Times;
 import bench.applications.Application;
 import bench.applications.Invocation;
-import bench.applications.NotInstalled;
 import bench.applications.Output;
 import bench.applications.Preparation;
 import bench.applications.Size;
@@ -106,12 +105,12 @@ final class ApplicationBenchmark {
   private Map<Mode, Row> measure(Application application) throws InterruptedException {
     String title = title(application.label());
     try {
-      Invocation invocation = new Preparation(work).prepare(application, size);
-      Path directory = work.runs(application.label() + "-" + lowerCase(size));
       if (speedUps != null) {
-        // If a run fails, the times of an earlier one must not pass for its result.
+        // If this fails at any step, the times of an earlier run must not pass for its result.
         speedUps.remove(application);
       }
+      Invocation invocation = new Preparation(work).prepare(application, size);
+      Path directory = work.runs(application.label() + "-" + lowerCase(size));
       Series series = new Series(title, invocation, application.output(), directory);
       Map<Mode, Row> rows = series.run();
       rows.values().forEach(report::add);
@@ -120,10 +119,6 @@ final class ApplicationBenchmark {
         speedUps.put(application, times.get());
       }
       return rows;
-    } catch (NotInstalled missing) {
-      report.addNote(
-          "%s: NOT MEASURED, because it is not installed; %s", title, missing.getMessage());
-      return Map.of();
     } catch (IOException error) {
       System.err.println("  " + title + ": " + error);
       report.addFailure(new Failure(title, error.toString()));

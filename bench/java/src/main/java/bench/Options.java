@@ -57,7 +57,7 @@ record Options(
                          this includes the native applications
       --link NAME        the same, over loopback (the default), lan or slow
       --chart FILE.svg   draw the speed-ups, and keep their times in FILE.tsv;
-                         applications that this run does not measure stay in both
+                         applications that this run does not select stay in both
       --rounds N         how often to run each application in each way (default: %d)
       --timeout SECONDS  the limit for one run (default: %d)
       --work DIR         where to keep downloads, inputs and output (default: %s)
@@ -112,9 +112,12 @@ record Options(
     if (benchmarks.isEmpty() && speedUp) {
       benchmarks.add("long");
     }
-    if (benchmarks.contains("long")
-        && applications.stream().noneMatch(it -> it.supports(Size.LONG))) {
-      throw new IllegalArgumentException("none of the selected applications has a long run");
+    if (benchmarks.contains("long") && !benchmarks.contains("applications")) {
+      for (Application application : only) {
+        if (!application.supports(Size.LONG)) {
+          throw new IllegalArgumentException(application.label() + " has no long run");
+        }
+      }
     }
     if (benchmarks.isEmpty()) {
       // A user who selects applications does not want to wait for the other benchmarks.

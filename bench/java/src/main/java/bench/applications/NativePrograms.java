@@ -63,14 +63,14 @@ final class NativePrograms {
         .with("-align", inputs.proteins(size.choose(12, 80)), "-output", "aligned.fa");
   }
 
-  Invocation xsbench() throws NotInstalled {
+  Invocation xsbench() throws IOException {
     // XSBench knows the checksum only for its default number of particles, and otherwise fails.
     return builtByUser("XSBench", "https://github.com/ANL-CESAR/XSBench")
         .with("-s", "small", "-p", size.choose(100_000, 1_400_000))
         .exitingWith(1);
   }
 
-  Invocation lulesh() throws NotInstalled {
+  Invocation lulesh() throws IOException {
     return builtByUser("lulesh2.0", "https://github.com/LLNL/LULESH")
         .with("-s", size.choose(15, 42));
   }
@@ -82,13 +82,13 @@ final class NativePrograms {
   }
 
   /** Debian has no package of such a program. */
-  private static Invocation builtByUser(String program, String sources) throws NotInstalled {
+  private static Invocation builtByUser(String program, String sources) throws IOException {
     boolean isOnPath =
         Arrays.stream(System.getenv("PATH").split(":"))
             .anyMatch(directory -> Files.isExecutable(Path.of(directory, program)));
     if (!isOnPath) {
-      throw new NotInstalled(
-          "build " + program + " with OpenMP from " + sources + ", and put it on the PATH");
+      throw new IOException(
+          program + " is not on the PATH; build it with OpenMP from " + sources);
     }
     return Invocation.ofProgram(program);
   }
