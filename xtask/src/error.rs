@@ -50,6 +50,10 @@ pub(crate) enum Error {
     #[error("guest {node}: {what}. Last lines of its console ({log}):\n{tail}")]
     Guest { node: usize, what: String, log: PathBuf, tail: String },
 
+    /// The guest has not started its command.
+    #[error(transparent)]
+    GuestDiedEarly(Box<Error>),
+
     #[error("stopped after {} s (--timeout) {during}. Last lines of the console ({log}):\n{tail}", after.as_secs())]
     Timeout { after: Duration, during: String, log: PathBuf, tail: String },
 }

@@ -101,6 +101,7 @@ fn a_guest_that_dies_is_reported_with_its_console() {
     let (code, _, err) = run(&[NO_WIRE], "echo c >/proc/sysrq-trigger");
     assert_eq!(code, Some(125), "{err}");
     assert!(err.contains("the machine stopped") && err.contains("Kernel panic"), "{err}");
+    assert!(!err.contains("once more"), "a command must never run twice: {err}");
 }
 
 #[test]

@@ -85,7 +85,15 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         None => crate::paths::guest().join("out"),
     };
     fs::create_dir_all(&out).context(|| format!("create {}", out.display()))?;
-    session::run(&image, options, &out, Duration::from_secs(options.timeout))
+    let session = || session::run(&image, options, &out, Duration::from_secs(options.timeout));
+    match session() {
+        // An emulated kernel can crash while it boots. That says nothing about the command, which has not run.
+        Err(Error::GuestDiedEarly(error)) => {
+            eprintln!("{}\nguest: it died before its command; starting it once more", error.describe());
+            session()
+        }
+        result => result,
+    }
 }
 
 /// The boot files and accelerator, shared by all guests.

@@ -17,7 +17,7 @@ pub(super) enum Event {
     Failed(String),
     Exit(u8),
     OutputEnd,
-    /// A port closed because QEMU exited.
+    /// The control port closed because QEMU exited. All that the guest has reported on it came before.
     Lost,
 }
 
@@ -64,14 +64,17 @@ fn spawn_copy<W: Write + Send + 'static>(
             Some(prefix) => copy(port, &end, &mut Prefixed::new(prefix, to)),
             None => copy(port, &end, &mut Plain(to)),
         };
-        let _ = events.send((node, event));
+        if let Some(event) = event {
+            let _ = events.send((node, event));
+        }
     });
 }
 
-fn copy(port: UnixStream, end: &[u8], sink: &mut impl Sink) -> Event {
+fn copy(port: UnixStream, end: &[u8], sink: &mut impl Sink) -> Option<Event> {
     match copy_until_end(port, end, sink) {
-        Ok(true) => Event::OutputEnd,
-        Ok(false) => Event::Lost,
-        Err(error) => Event::Failed(format!("failed to forward output: {error}")),
+        Ok(true) => Some(Event::OutputEnd),
+        // QEMU has exited, which the reader of the control port reports.
+        Ok(false) => None,
+        Err(error) => Some(Event::Failed(format!("failed to forward output: {error}"))),
     }
 }

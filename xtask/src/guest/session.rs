@@ -16,6 +16,9 @@ use crate::error::{Context, Error};
 /// The boot timeout. An emulated boot takes about 10 s on a busy host.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The stage that `stage2.sh` reports before it starts the command.
+const COMMAND_STAGE: &str = "running the command";
+
 /// The state of one guest.
 #[derive(Debug)]
 struct Guest {
@@ -109,6 +112,8 @@ fn handle(
     out: &Path,
     end: &str,
 ) -> Result<(), Error> {
+    // Of two guests, the other may have started its command without this thread knowing it yet.
+    let is_single = guests.len() == 1;
     let Some(guest) = guests.get_mut(node) else { return Ok(()) };
     match event {
         Event::Booted => {
@@ -124,7 +129,9 @@ fn handle(
         Event::Lost if guest.is_done() => {}
         Event::Lost => {
             let what = format!("the machine stopped while {}", guest.stage);
-            return Err(failure(guest, node, what));
+            let error = failure(guest, node, what);
+            let is_early = is_single && guest.stage != COMMAND_STAGE;
+            return Err(if is_early { Error::GuestDiedEarly(Box::new(error)) } else { error });
         }
     }
     Ok(())
