@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::framework::Framework;
 use super::mounts::{scifs_program, with_timeout};
 use super::runner::Runner;
 use super::rust::Tests;
@@ -41,8 +42,8 @@ pub(super) fn launcher(runner: &Runner, tests: Tests) -> Result<(), Error> {
 /// Checks the format of all modules, and tests all except that of the acceptance tests.
 pub(super) fn units(runner: &Runner) -> Result<(), Error> {
     java::build_adapter()?;
-    runner.check(maven().arg("spotless:check"))?;
-    runner.count(maven().args(["--projects=!tests", "test"]))
+    runner.lint(maven().arg("spotless:check"))?;
+    count_junit(runner, &["--projects=!tests"], None)
 }
 
 pub(super) fn differential(runner: &Runner) -> Result<(), Error> {
@@ -125,12 +126,20 @@ fn run_junit(runner: &Runner, pattern: &str, tags: &str) -> Result<(), Error> {
     // Packaging the agent again would rewrite its jar while other suites use it. The module of the tests
     // is compiled below, where Maven would not reuse the classes of this build.
     PROGRAMS_BUILT.run(|| java::package(java::ADAPTER_POM, &["--projects=!agent,!tests"]))?;
-    let mut maven = maven();
-    maven.args(["--projects=api,tests", "test"]);
-    maven.arg(format!("-Dtest={pattern}")).arg(format!("-Dgroups={tags}"));
-    // The pattern matches nothing in the module of the API. `count` notices if no test runs at all.
-    maven.arg("-Dsurefire.failIfNoSpecifiedTests=false");
-    runner.count(maven.arg(format!("-Dscifs.binary={}", scifs_program().display())))
+    let groups = format!("-Dgroups={tags}");
+    let binary = format!("-Dscifs.binary={}", scifs_program().display());
+    count_junit(runner, &["--projects=api,tests", &groups, &binary], Some(pattern))
+}
+
+fn count_junit(runner: &Runner, options: &[&str], pattern: Option<&str>) -> Result<(), Error> {
+    let command = |pattern: Option<&str>| {
+        let mut maven = maven();
+        maven.args(options).arg("test").args(pattern.map(|pattern| format!("-Dtest={pattern}")));
+        // A pattern matches nothing in most modules. The runner notices if no test runs at all.
+        maven.arg("-Dsurefire.failIfNoSpecifiedTests=false");
+        maven
+    };
+    runner.count_each(Framework::Junit, command(pattern), |test| Ok(command(Some(test))))
 }
 
 fn maven() -> Command {

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: chooses suites from the table in `suites`, runs several at a time and reports.
 
 mod chaos;
+mod framework;
 mod guests;
 mod jvm;
 mod layout;
@@ -9,6 +10,7 @@ mod mounts;
 mod packaging;
 mod posix;
 mod python;
+mod repeat;
 mod runner;
 mod rust;
 mod scale;
@@ -158,6 +160,12 @@ fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration
     // Repeat the failures for readers who see only the end of a long log.
     for report in &total.failures {
         println!("\n=== failed: {report}");
+    }
+    if !total.rates.is_empty() {
+        println!("\n=== repeats; their output is in the log of each suite");
+    }
+    for rate in &total.rates {
+        println!("{rate}");
     }
     let command = options.scale().pick("cargo xtask test", "cargo xtask test --full");
     if !failed.is_empty() {

@@ -1,7 +1,6 @@
 //! Checks the Python sources, and tests the package against live clusters.
 
-use std::process::Command;
-
+use super::framework::{Framework, function_of};
 use super::mounts::{scifs_program, with_timeout};
 use super::runner::Runner;
 use crate::error::{Context, Error};
@@ -31,10 +30,16 @@ pub(super) fn installed() -> Result<Venv, Error> {
     Ok(venv)
 }
 
-fn pytest(tests: &str) -> Result<Command, Error> {
-    let mut pytest = installed()?.command("pytest");
-    pytest.env("SCIFS_BINARY", scifs_program()).args(["--durations=0", "--durations-min=1", tests]);
-    Ok(pytest)
+fn pytest(runner: &Runner, tests: &str, options: &[&str]) -> Result<(), Error> {
+    let venv = installed()?;
+    let command = |tests: &str| {
+        let mut pytest = venv.command("pytest");
+        pytest.env("SCIFS_BINARY", scifs_program());
+        pytest.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard"));
+        pytest.args(["--durations=0", "--durations-min=1", tests]).args(options);
+        pytest
+    };
+    runner.count_each(Framework::Pytest, command(tests), |test| Ok(command(test)))
 }
 
 pub(super) fn package(runner: &Runner) -> Result<(), Error> {
@@ -43,12 +48,12 @@ pub(super) fn package(runner: &Runner) -> Result<(), Error> {
     for ruff in [&["check"][..], &["format", "--check"]] {
         let mut command = venv.command("ruff");
         command.args(ruff).args(["--no-cache", "--config", &config]);
-        runner.check(command.args(TYPED).args(TESTS_AND_BENCHMARKS))?;
+        runner.lint(command.args(TYPED).args(TESTS_AND_BENCHMARKS))?;
     }
     let mut mypy = venv.command("mypy");
     mypy.args(["--config-file", &config, "--cache-dir"]).arg(paths::target().join("mypy"));
-    runner.check(mypy.args(TYPED))?;
-    runner.count(&pytest(PACKAGE)?)
+    runner.lint(mypy.args(TYPED))?;
+    pytest(runner, PACKAGE, &[])
 }
 
 pub(super) fn jobs_on_hosts(runner: &Runner) -> Result<(), Error> {
@@ -62,7 +67,7 @@ pub(super) fn setup_of_hosts(runner: &Runner) -> Result<(), Error> {
 fn over_ssh(runner: &Runner, tests: &str) -> Result<(), Error> {
     setup::ensure(&[Capability::Hosts])?;
     crate::java::build_adapter()?;
-    runner.count(pytest(tests)?.args(["-p", "no:cacheprovider"]))
+    pytest(runner, tests, &["-p", "no:cacheprovider"])
 }
 
 /// The benchmark checks every sum that it reads.
@@ -73,9 +78,7 @@ pub(super) fn benchmarks(runner: &Runner) -> Result<(), Error> {
 /// Runs the tests that drive Chromium, and leaves their screenshots in `target/whiteboard`.
 pub(super) fn whiteboard(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Monitoring])?;
-    runner.count(
-        pytest(PACKAGE)?.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args(["-m", "browser"]),
-    )
+    pytest(runner, PACKAGE, &["-m", "browser"])
 }
 
 /// An ordinary user installs the wheel, and uses it alone and under Ray and Dask.
@@ -85,5 +88,10 @@ pub(super) fn wheel(runner: &Runner) -> Result<(), Error> {
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let wheel = crate::wheel::build("dev", &paths::debug(), "This wheel is only for tests.", out.path())?;
     let script = paths::workspace().join("tests/wheel/run.sh");
-    runner.count(with_timeout(&script).arg(wheel).arg(dependencies))
+    let command = |options: &[&str]| {
+        let mut command = with_timeout(&script);
+        command.args([&wheel, &dependencies]).args(options);
+        command
+    };
+    runner.count_each(Framework::Pytest, command(&[]), |test| Ok(command(&["-k", function_of(test)])))
 }

@@ -1,6 +1,6 @@
 //! Runs the commands of one suite, labels and records their output, and adds up their results.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::panic::{self, AssertUnwindSafe};
@@ -14,6 +14,8 @@ use crossbeam_channel::RecvTimeoutError;
 use indicatif::ProgressBar;
 use rustix::thread::{CapabilitySet, capabilities};
 
+use super::framework::{Framework, TestResult};
+use super::repeat::{Attempt, FAILURE_BUDGET, Rate};
 use super::scale::Scale;
 use super::suites::Load;
 use super::tally::Tally;
@@ -33,6 +35,23 @@ pub(super) fn log_dir() -> PathBuf {
 pub(super) struct Outcome {
     pub(super) tally: Tally,
     pub(super) duration: Duration,
+}
+
+/// A command that has exited.
+struct Exit {
+    has_succeeded: bool,
+    /// The sum of the summaries that it has printed.
+    tally: Tally,
+    /// The command, its status and its last lines.
+    report: String,
+    duration: Duration,
+}
+
+impl Exit {
+    /// Returns whether a test runner has exited with 0, reported no failure and run at least one test.
+    fn has_passed_tests(&self) -> bool {
+        self.has_succeeded && self.tally.passed > 0 && self.tally.failed == 0
+    }
 }
 
 pub(super) struct Runner {
@@ -85,6 +104,10 @@ impl Runner {
 
     pub(super) fn print(&self, line: &str) {
         self.spinner.suspend(|| println!("{} | {line}", self.name));
+        self.log(line);
+    }
+
+    fn log(&self, line: &str) {
         self.log.lock().expect("no holder panics").push(line.into());
     }
 
@@ -101,10 +124,25 @@ impl Runner {
         self.record(Tally::failure(format!("{}: {report}", self.name)));
     }
 
-    /// Runs a command as a single test that passes if it exits with 0.
+    /// Runs a tool that only reads sources, as a single test. It is not repeated, because it would say the same.
+    pub(super) fn lint(&self, command: &Command) -> Result<(), Error> {
+        let exit = self.run(command, None, |line| self.print(line))?;
+        self.record(if exit.has_succeeded { Tally::success() } else { Tally::failure(exit.report) });
+        Ok(())
+    }
+
+    /// Runs a command as a single test that passes if it exits with 0. If it fails, it is repeated.
     pub(super) fn check(&self, command: &Command) -> Result<(), Error> {
-        let (success, report) = self.run(command, |_| ())?;
-        self.record(if success { Tally::success() } else { Tally::failure(report) });
+        let exit = self.run(command, None, |line| self.print(line))?;
+        if exit.has_succeeded {
+            self.pass();
+            return Ok(());
+        }
+        self.record(Tally::failure(exit.report));
+        self.repeat_failed(&command_line(command), exit.duration, |limit| {
+            let exit = self.run(command, Some(limit), |line| self.log(line))?;
+            Ok(if exit.has_succeeded { Attempt::Passed } else { Attempt::Failed(exit.report) })
+        });
         Ok(())
     }
 
@@ -120,16 +158,79 @@ impl Runner {
         })
     }
 
-    /// Runs a test runner. It must exit with 0, report no failure and have run at least one test.
+    /// Runs a program that prints a summary of its tests. If it fails, it is repeated as a whole.
     pub(super) fn count(&self, command: &Command) -> Result<(), Error> {
-        let mut tally = Tally::default();
-        let (success, report) = self.run(command, |line| tally += Tally::from_summary(line))?;
-        if !success || tally.passed == 0 || tally.failed > 0 {
+        let exit = self.run(command, None, |line| self.print(line))?;
+        self.record_tests(&exit);
+        if !exit.has_passed_tests() {
+            self.repeat_failed(&command_line(command), exit.duration, |limit| {
+                let exit = self.run(command, Some(limit), |line| self.log(line))?;
+                Ok(if exit.has_passed_tests() { Attempt::Passed } else { Attempt::Failed(exit.report) })
+            });
+        }
+        Ok(())
+    }
+
+    /// Runs the tests of a framework, and repeats those that fail. `only` prepares the command for one of them.
+    pub(super) fn count_each(
+        &self,
+        framework: Framework,
+        all: Command,
+        only: impl Fn(&str) -> Result<Command, Error>,
+    ) -> Result<(), Error> {
+        let mut failed = BTreeSet::new();
+        let exit = self.run(&all, None, |line| {
+            self.print(line);
+            if let Some(TestResult { test, has_passed: false }) = framework.parse(line) {
+                failed.insert(test);
+            }
+        })?;
+        self.record_tests(&exit);
+        if !exit.has_passed_tests() && failed.is_empty() {
+            self.record_rate("nothing was repeated, because the output names no failed test");
+        }
+        for test in &failed {
+            self.repeat_failed(test, Duration::ZERO, |limit| self.attempt(&only(test)?, limit));
+        }
+        Ok(())
+    }
+
+    /// Runs the command of a framework for one test.
+    fn attempt(&self, command: &Command, limit: Duration) -> Result<Attempt, Error> {
+        let exit = self.run(command, Some(limit), |line| self.log(line))?;
+        if exit.has_passed_tests() {
+            return Ok(Attempt::Passed);
+        }
+        if exit.tally == Tally::default() && exit.duration < limit {
+            return Err(Error::Usage(format!("`{}` has run no test", command_line(command))));
+        }
+        Ok(Attempt::Failed(exit.report))
+    }
+
+    fn record_tests(&self, exit: &Exit) {
+        let mut tally = exit.tally.clone();
+        if !exit.has_passed_tests() {
             tally.failed = tally.failed.max(1);
-            tally.failures.push(report);
+            tally.failures.push(exit.report.clone());
         }
         self.record(tally);
-        Ok(())
+    }
+
+    /// Measures how often a test fails whose failure has been recorded. See [`Rate::measure`].
+    pub(super) fn repeat_failed(
+        &self,
+        test: &str,
+        expected: Duration,
+        attempt: impl FnMut(Duration) -> Result<Attempt, Error>,
+    ) {
+        self.print(&format!("--- repeating {test}, which has failed"));
+        let rate = Rate::measure(&FAILURE_BUDGET, expected, attempt);
+        self.record_rate(&format!("{test}: after its failure, {rate}"));
+    }
+
+    fn record_rate(&self, text: &str) {
+        self.print(&format!("--- {text}"));
+        self.record(Tally { rates: vec![format!("{}: {text}", self.name)], ..Tally::default() });
     }
 
     /// Returns the command with the suite's environment, in a mount namespace of its own.
@@ -137,12 +238,20 @@ impl Runner {
     /// Some suites create mount namespaces. Without this separation, those would get copies of other suites'
     /// mounts, whose daemons could then not exit when they are unmounted.
     pub(super) fn confine(&self, command: &Command) -> Command {
+        self.confine_within(command, None)
+    }
+
+    /// Confines a command. Only repeats have a `limit`.
+    fn confine_within(&self, command: &Command, limit: Option<Duration>) -> Command {
         let mut confined = Command::new("unshare");
         // Without the privilege, the suites that mount nothing can still run.
         if capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN)) {
             confined.arg("--mount");
         }
-        if self.load == Load::Background {
+        if let Some(limit) = limit {
+            // At idle priority, a repeat could use up its time without running. A limit of 0 would mean none.
+            confined.args(["timeout", "--kill-after=30", &(limit.as_secs() + 1).to_string()]);
+        } else if self.load == Load::Background {
             confined.args(["chrt", "--idle", "0"]);
         }
         confined.arg(command.get_program()).args(command.get_args());
@@ -158,13 +267,19 @@ impl Runner {
         confined
     }
 
-    /// Runs a command and echoes its output. Returns whether it succeeded, and a report with its last lines.
-    fn run(&self, command: &Command, mut on_line: impl FnMut(&str)) -> Result<(bool, String), Error> {
-        let words = [command.get_program()].into_iter().chain(command.get_args());
-        let name = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    /// Runs a command, and passes each line of its output to `on_line`.
+    fn run(
+        &self,
+        command: &Command,
+        limit: Option<Duration>,
+        mut on_line: impl FnMut(&str),
+    ) -> Result<Exit, Error> {
+        let start = Instant::now();
+        let name = command_line(command);
         let (reader, writer) = std::io::pipe().context(|| "create a pipe".into())?;
         let stdout = writer.try_clone().context(|| "duplicate a pipe".into())?;
-        let child = self.confine(command).stdin(Stdio::null()).stdout(stdout).stderr(writer).spawn();
+        let child =
+            self.confine_within(command, limit).stdin(Stdio::null()).stdout(stdout).stderr(writer).spawn();
         let mut child = child.map_err(|source| Error::Spawn { program: name.clone(), source })?;
 
         let (sender, lines) = crossbeam_channel::unbounded();
@@ -173,12 +288,13 @@ impl Runner {
             lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()))
         });
         let mut tail = VecDeque::new();
+        let mut tally = Tally::default();
         let mut exited = false;
         loop {
             match lines.recv_timeout(DRAIN_TIMEOUT) {
                 Ok(line) => {
-                    self.print(&line);
                     on_line(&line);
+                    tally += Tally::from_summary(&line);
                     if tail.len() == TAIL_LINES {
                         tail.pop_front();
                     }
@@ -189,8 +305,14 @@ impl Runner {
             }
         }
         let status = child.wait().context(|| format!("wait for {name}"))?;
-        Ok((status.success(), format!("{}: {name} ({status})\n{}", self.name, Vec::from(tail).join("\n"))))
+        let report = format!("{}: {name} ({status})\n{}", self.name, Vec::from(tail).join("\n"));
+        Ok(Exit { has_succeeded: status.success(), tally, report, duration: start.elapsed() })
     }
+}
+
+fn command_line(command: &Command) -> String {
+    let words = [command.get_program()].into_iter().chain(command.get_args());
+    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -224,6 +346,48 @@ mod tests {
         assert!(sh("echo slow FAILED; echo 3 passed, 1 failed").failures[0].contains("slow FAILED"));
         assert!(sh("seq 1000; echo the cause >&2; exit 1").failures[0].ends_with("the cause"));
         assert!(sh("kill -9 $$").failures[0].contains("signal: 9"));
+    }
+
+    /// Prepares a test that fails in the runs 1, 6 and 11, and prints its result as pytest would.
+    fn flaky(dir: &tempfile::TempDir) -> Command {
+        let mut command = shell(
+            "echo >>runs
+            if [ $(($(wc -l <runs) % 5)) = 1 ]; then echo FAILED a.py::f; echo 0 passed, 1 failed; exit 1; fi
+            echo PASSED a.py::f; echo 1 passed, 0 failed",
+        );
+        command.current_dir(dir.path());
+        command
+    }
+
+    #[test]
+    fn a_flaky_test_of_any_kind_stays_failed_and_gets_its_rate() {
+        type Run = fn(&Runner, &tempfile::TempDir) -> Result<(), Error>;
+        let kinds: [Run; 3] = [
+            |runner, dir| runner.check(&flaky(dir)),
+            |runner, dir| runner.count(&flaky(dir)),
+            |runner, dir| runner.count_each(Framework::Pytest, flaky(dir), |_| Ok(flaky(dir))),
+        ];
+        for run in kinds {
+            let dir = tempfile::tempdir().unwrap();
+            let tally = runner("xtask/flaky").execute(|runner| run(runner, &dir)).tally;
+            assert_eq!(tally.to_string(), "0 passed, 1 failed");
+            assert!(tally.rates.concat().ends_with("2 of 10 repeats failed"), "{tally:?}");
+        }
+    }
+
+    #[test]
+    fn a_repeat_that_selects_no_test_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let run =
+            |runner: &Runner| runner.count_each(Framework::Pytest, flaky(&dir), |_| Ok(shell("exit 4")));
+        let rates = runner("xtask/unselected").execute(run).tally.rates.concat();
+        assert!(rates.contains("0 of 0 repeats failed") && rates.contains("has run no test"), "{rates}");
+    }
+
+    #[test]
+    fn a_repeat_that_hangs_is_ended() {
+        let exit = runner("xtask/hang").run(&shell("sleep 1000"), Some(Duration::ZERO), |_| ()).unwrap();
+        assert!(!exit.has_succeeded);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::framework::Framework;
 use super::runner::Runner;
 use super::scale::Scale;
 use crate::cargo::{cargo, cargo_tool, run_build};
@@ -45,15 +46,19 @@ impl Tests {
         Self { exceptions, ..self }
     }
 
-    fn command(self, subcommand: &str) -> Result<Command, Error> {
-        let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", subcommand, "--color=never"]);
-        command.arg("--binaries-metadata").arg(binaries_file());
-        command.arg("--cargo-metadata").arg(metadata_file());
+    fn filterset(self) -> String {
         let mut filter = format!("({})", self.filter);
         for exception in self.exceptions {
             filter += &format!(" - ({})", exception.filter);
         }
-        command.args(["--filterset", &filter]).arg(format!("--partition=hash:{}", self.part));
+        filter
+    }
+
+    fn command(self, subcommand: &str, filterset: &str) -> Result<Command, Error> {
+        let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", subcommand, "--color=never"]);
+        command.arg("--binaries-metadata").arg(binaries_file());
+        command.arg("--cargo-metadata").arg(metadata_file());
+        command.args(["--filterset", filterset]).arg(format!("--partition=hash:{}", self.part));
         command.args(["--run-ignored", if self.are_ignored { "only" } else { "default" }]);
         Ok(command)
     }
@@ -64,13 +69,21 @@ impl Tests {
     }
 
     fn run_with_profile(self, runner: &Runner, threads: u32, profile: &str) -> Result<(), Error> {
-        let mut command = self.command("run")?;
-        command.args(["--profile", runner.scale.pick(profile, "full")]);
-        runner.count(command.arg(format!("--test-threads={threads}")).env("SCIFS_PREBUILT", "1"))
+        let command = |filterset: &str| {
+            let mut command = self.command("run", filterset)?;
+            // The option overrides NEXTEST_RETRIES, with which a failed test could count as passed.
+            command.args(["--profile", runner.scale.pick(profile, "full"), "--retries=0"]);
+            command.arg(format!("--test-threads={threads}")).env("SCIFS_PREBUILT", "1");
+            Ok(command)
+        };
+        runner.count_each(Framework::Nextest, command(&self.filterset())?, |test| {
+            let (binary, function) = test.split_once(' ').expect("the name has both parts");
+            command(&format!("binary_id(={binary}) & test(={function})"))
+        })
     }
 
     pub(super) fn list(self) -> Result<BTreeSet<TestName>, Error> {
-        let output = output_of(self.command("list")?.arg("--message-format=oneline"))?;
+        let output = output_of(self.command("list", &self.filterset())?.arg("--message-format=oneline"))?;
         let text = String::from_utf8_lossy(&output.stdout);
         let pairs = text.lines().filter_map(|line| line.split_once(' '));
         Ok(pairs

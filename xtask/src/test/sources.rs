@@ -8,7 +8,7 @@ use crate::setup::{self, Capability};
 use crate::tools::DENY;
 
 pub(super) fn format(runner: &Runner) -> Result<(), Error> {
-    runner.check(&cargo(&["fmt", "--all", "--check"]))
+    runner.lint(&cargo(&["fmt", "--all", "--check"]))
 }
 
 pub(super) fn lint(runner: &Runner) -> Result<(), Error> {
@@ -17,7 +17,7 @@ pub(super) fn lint(runner: &Runner) -> Result<(), Error> {
         let mut clippy = cargo(&["clippy", "--quiet", "--workspace"]);
         // At idle priority, clippy would lock the main directory for long, and the wheel's build would wait.
         clippy.arg("--target-dir").arg(paths::target().join("lint"));
-        runner.check(clippy.args(scope).args(["--", "-Dwarnings"]))
+        runner.lint(clippy.args(scope).args(["--", "-Dwarnings"]))
     };
     clippy(&["--all-targets"])?;
     // The test crate enables the `mutations` feature. Check the production configuration too.
@@ -27,5 +27,5 @@ pub(super) fn lint(runner: &Runner) -> Result<(), Error> {
 
 pub(super) fn licences(runner: &Runner) -> Result<(), Error> {
     let arguments = ["--workspace", "--locked", "check", "licenses", "bans", "sources"];
-    runner.check(&cargo_tool(DENY.ensure()?, &arguments))
+    runner.lint(&cargo_tool(DENY.ensure()?, &arguments))
 }

@@ -9,6 +9,8 @@ pub(crate) struct Tally {
     pub(crate) failed: u64,
     /// A report for each failed command.
     pub(crate) failures: Vec<String>,
+    /// For each test that was repeated, how often it has failed. The counts above do not include repeats.
+    pub(crate) rates: Vec<String>,
 }
 
 impl Tally {
@@ -17,7 +19,7 @@ impl Tally {
     }
 
     pub(crate) fn failure(report: String) -> Self {
-        Self { passed: 0, failed: 1, failures: vec![report] }
+        Self { failed: 1, failures: vec![report], ..Self::default() }
     }
 
     /// Parses the summary line of nextest, libtest, pjdfstest, pytest, Maven Surefire or our own runners.
@@ -33,18 +35,18 @@ impl Tally {
         let [passed, failed] = ["passed", "failed"].map(|label| number(label).unwrap_or(0));
         match words[..] {
             ["Summary" | "Summary:", ..] | ["test", "result:", ..] | [_, "passed", _, "failed", ..] => {
-                Self { passed, failed, failures: Vec::new() }
+                Self { passed, failed, ..Self::default() }
             }
             // pytest frames its summary with equals signs.
             [first, .., "in", _, _] | [first, .., "in", _, _, _] if first.starts_with("==") => {
-                Self { passed, failed: failed + number("skipped").unwrap_or(0), failures: Vec::new() }
+                Self { passed, failed: failed + number("skipped").unwrap_or(0), ..Self::default() }
             }
             // The line for a single class continues with the elapsed time.
             [_, "Tests", "run:", run, "Failures:", failures, "Errors:", errors, "Skipped:", skipped] => {
                 let [run, failures, errors, skipped] =
                     [run, failures, errors, skipped].map(|count| count.parse::<u64>().unwrap_or(0));
                 let failed = failures + errors + skipped;
-                Self { passed: run.saturating_sub(failed), failed, failures: Vec::new() }
+                Self { passed: run.saturating_sub(failed), failed, ..Self::default() }
             }
             _ => Self::default(),
         }
@@ -56,6 +58,7 @@ impl AddAssign for Tally {
         self.passed += other.passed;
         self.failed += other.failed;
         self.failures.extend(other.failures);
+        self.rates.extend(other.rates);
     }
 }
 

@@ -5,15 +5,16 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::python;
+use super::repeat::Attempt;
 use super::runner::Runner;
 use crate::error::{Context, Error};
 use crate::manual::page::{CodeBlock, Page, read_text};
 use crate::paths;
 
-const TIMEOUT_SECONDS: &str = "300";
+const TIMEOUT: Duration = Duration::from_secs(300);
 const WILDCARD: &str = "...";
 
 pub(super) struct Tutorial<'a> {
@@ -37,27 +38,41 @@ impl<'a> Tutorial<'a> {
 
     /// Runs the commands with the installation in `prefix`, as one test.
     pub(super) fn run(&self, runner: &Runner, prefix: &Path) -> Result<(), Error> {
-        let scratch = tempfile::tempdir().context(|| "create a temporary directory".into())?;
-        let mut shell = runner.confine(&self.shell(prefix, scratch.path())?);
-        // The output goes to files, because a process in the background would keep a pipe open.
-        let log = scratch.path().join("stderr");
-        let stderr = fs::File::create(&log).context(|| format!("create {}", log.display()))?;
+        let page = self.path.display().to_string();
         let start = Instant::now();
-        let status = shell.stdin(Stdio::null()).stderr(stderr).status().context(|| "start bash".into())?;
-        let page = self.path.display();
-        let differences = self.differences(scratch.path());
-        if status.success() && differences.is_empty() {
-            runner.print(&format!("{page}: ok, {} s", start.elapsed().as_secs()));
-            runner.pass();
-        } else {
-            runner
-                .fail(&format!("{page} ({status})\n{differences}--- standard error:\n{}", read_text(&log)?));
+        match self.attempt(runner, prefix, TIMEOUT)? {
+            Attempt::Passed => {
+                runner.print(&format!("{page}: ok, {} s", start.elapsed().as_secs()));
+                runner.pass();
+            }
+            Attempt::Failed(report) => {
+                runner.fail(&report);
+                runner.repeat_failed(&page, start.elapsed(), |limit| self.attempt(runner, prefix, limit));
+            }
         }
         Ok(())
     }
 
+    fn attempt(&self, runner: &Runner, prefix: &Path, limit: Duration) -> Result<Attempt, Error> {
+        let scratch = tempfile::tempdir().context(|| "create a temporary directory".into())?;
+        let mut shell = runner.confine(&self.shell(prefix, scratch.path(), limit)?);
+        // The output goes to files, because a process in the background would keep a pipe open.
+        let log = scratch.path().join("stderr");
+        let stderr = fs::File::create(&log).context(|| format!("create {}", log.display()))?;
+        let status = shell.stdin(Stdio::null()).stderr(stderr).status().context(|| "start bash".into())?;
+        let page = self.path.display();
+        let differences = self.differences(scratch.path());
+        if status.success() && differences.is_empty() {
+            return Ok(Attempt::Passed);
+        }
+        Ok(Attempt::Failed(format!(
+            "{page} ({status})\n{differences}--- standard error:\n{}",
+            read_text(&log)?
+        )))
+    }
+
     /// Prepares a shell that writes the output of each block to a file in `scratch`, named after its line.
-    fn shell(&self, prefix: &Path, scratch: &Path) -> Result<Command, Error> {
+    fn shell(&self, prefix: &Path, scratch: &Path, limit: Duration) -> Result<Command, Error> {
         let dir = scratch.join("work");
         fs::create_dir(&dir).context(|| format!("create {}", dir.display()))?;
         for sources in ["bench", "examples"] {
@@ -75,7 +90,9 @@ impl<'a> Tutorial<'a> {
         }
         fs::write(scratch.join("script"), script).context(|| "write the script of a tutorial".into())?;
         let mut shell = Command::new("timeout");
-        shell.args(["--kill-after=60", TIMEOUT_SECONDS, "bash", "../script"]).current_dir(dir);
+        shell
+            .args(["--kill-after=60", &(limit.as_secs() + 1).to_string(), "bash", "../script"])
+            .current_dir(dir);
         shell.env("PATH", format!("{}/bin:{path}", prefix.display())).env("PYTHONDONTWRITEBYTECODE", "1");
         // Commands that look for local nodes must not find those of other suites.
         shell.env("SCIFS_RUNTIME_DIR", scratch.join("run"));

@@ -90,21 +90,21 @@ pub(super) fn files(runner: &Runner) -> Result<(), Error> {
     Ok(())
 }
 
+/// Runs `scifs exec --verbose`, and fails unless all mappings use the fast path. There is a line for each
+/// mapping, so only a failure shows the output.
+const REQUIRE_FAST_PATH: &str = r#"
+    out=$("$@" 2>&1) && [[ $out = *"by userfaultfd"* && $out != *"by the kernel"* ]] && exit
+    echo "$out"
+    exit 1"#;
+
 /// Runs fsx under `scifs exec` and checks that all its mappings use the fast path.
 fn fsx(runner: &Runner, dir: &Path, load: FsxLoad, seeds: u64) -> Result<(), Error> {
     let program = FSX.ensure()?;
     for seed in 1..=seeds {
-        let mut command = with_timeout(&scifs_program());
+        let mut command = with_timeout(Path::new("bash"));
+        command.args(["-c", REQUIRE_FAST_PATH, "bash"]).arg(scifs_program());
         fsx_arguments(command.args(["exec", "--verbose", "--"]).arg(&program), dir, load, seed)?;
-        let output =
-            command.output().map_err(|source| Error::Spawn { program: "scifs exec".into(), source })?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        let fast = stderr.contains("by userfaultfd") && !stderr.contains("by the kernel");
-        if output.status.success() && fast {
-            runner.pass();
-        } else {
-            runner.fail(&format!("{command:?}\n{}{stderr}", String::from_utf8_lossy(&output.stdout)));
-        }
+        runner.check(&command)?;
     }
     Ok(())
 }
