@@ -19,6 +19,15 @@ pub(super) struct TestResult {
 }
 
 impl Framework {
+    /// Returns the arguments that make the framework name the tests that pass, too.
+    pub(super) fn naming_all_tests(self) -> &'static [&'static str] {
+        match self {
+            Self::Nextest => &[],
+            Self::Junit => &["-Dsurefire.reportFormat=plain"],
+            Self::Pytest => &["-rpfE"],
+        }
+    }
+
     pub(super) fn parse(self, line: &str) -> Option<TestResult> {
         match self {
             Self::Nextest => parse_nextest(line),
@@ -30,8 +39,12 @@ impl Framework {
 
 /// Returns the name that the function or method of a test has in its source file.
 pub(super) fn function_of(test: &str) -> &str {
-    let without_parameters = test.split('[').next().unwrap_or(test);
-    without_parameters.rsplit([' ', ':', '#']).next().unwrap_or(test)
+    without_parameters(test).rsplit([' ', ':', '#']).next().unwrap_or(test)
+}
+
+/// Returns the name that selects a test with all its parameters.
+pub(super) fn without_parameters(test: &str) -> &str {
+    test.split('[').next().unwrap_or(test)
 }
 
 fn parse_nextest(line: &str) -> Option<TestResult> {

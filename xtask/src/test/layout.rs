@@ -25,12 +25,7 @@ const LAYERS: [&[&str]; 8] = [
 const DAEMON_USERS: [&str; 2] = ["cli", "tests"];
 
 pub(super) fn check(runner: &Runner) -> Result<(), Error> {
-    let output = output_of(&mut cargo(&["metadata", "--no-deps", "--format-version=1"]))?;
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let Some(dependencies) = dependencies(&metadata).filter(|all| !all.is_empty()) else {
-        return Err(Error::Usage("cargo metadata lists no dependencies; its format may have changed".into()));
-    };
-    let problems: Vec<_> = dependencies.iter().filter_map(|dependency| dependency.check().err()).collect();
+    let problems: Vec<_> = dependencies()?.iter().filter_map(|dependency| dependency.check().err()).collect();
     if problems.is_empty() {
         runner.pass();
     } else {
@@ -40,13 +35,22 @@ pub(super) fn check(runner: &Runner) -> Result<(), Error> {
 }
 
 /// The directories of two crates, relative to the root of the workspace.
-struct Dependency<'a> {
-    user: &'a str,
-    used: &'a str,
+pub(super) struct Dependency {
+    pub(super) user: String,
+    pub(super) used: String,
 }
 
 /// Lists the dependencies within the workspace, including those of tests and build scripts.
-fn dependencies(metadata: &Value) -> Option<Vec<Dependency<'_>>> {
+pub(super) fn dependencies() -> Result<Vec<Dependency>, Error> {
+    let output = output_of(&mut cargo(&["metadata", "--no-deps", "--format-version=1"]))?;
+    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let all = parse(&metadata).filter(|all| !all.is_empty());
+    all.ok_or_else(|| {
+        Error::Usage("cargo metadata lists no dependencies; its format may have changed".into())
+    })
+}
+
+fn parse(metadata: &Value) -> Option<Vec<Dependency>> {
     let root = metadata["workspace_root"].as_str()?;
     let mut all = Vec::new();
     for package in metadata["packages"].as_array()? {
@@ -54,16 +58,17 @@ fn dependencies(metadata: &Value) -> Option<Vec<Dependency<'_>>> {
         let user = manifest.parent()?.strip_prefix(root).ok()?.to_str()?;
         for dependency in package["dependencies"].as_array()? {
             if let Some(path) = dependency["path"].as_str() {
-                all.push(Dependency { user, used: Path::new(path).strip_prefix(root).ok()?.to_str()? });
+                let used = Path::new(path).strip_prefix(root).ok()?.to_str()?;
+                all.push(Dependency { user: user.into(), used: used.into() });
             }
         }
     }
     Some(all)
 }
 
-impl Dependency<'_> {
+impl Dependency {
     fn check(&self) -> Result<(), String> {
-        let Self { user, used } = *self;
+        let (user, used) = (self.user.as_str(), self.used.as_str());
         if depth(used)? < depth(user)? {
             return Err(format!("{user} depends on {used}, which is above it; move what they share down"));
         }
@@ -88,7 +93,7 @@ mod tests {
 
     #[test]
     fn upward_dependencies_unknown_folders_and_new_users_of_the_daemon_are_rejected() {
-        let check = |user, used| Dependency { user, used }.check();
+        let check = |user: &str, used: &str| Dependency { user: user.into(), used: used.into() }.check();
         assert_eq!(check("bindings/c", "heap"), Ok(()));
         assert!(check("client/abi", "heap").unwrap_err().contains("above it"));
         assert!(check("tools", "scios").unwrap_err().contains("in no layer"));

@@ -1,5 +1,6 @@
 //! `cargo xtask test`: chooses suites from the table in `suites`, runs several at a time and reports.
 
+mod changed;
 mod chaos;
 mod framework;
 mod guests;
@@ -23,6 +24,7 @@ mod tally;
 mod tutorial;
 mod vm;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,6 +33,7 @@ use crate::python::Venv;
 use crate::setup::{self, Capability};
 use crate::tools::NEXTEST;
 use crate::{guest, java, root};
+use changed::Changes;
 use runner::Outcome;
 use scale::Scale;
 use schedule::Shard;
@@ -41,7 +44,7 @@ use tally::Tally;
 #[command(group = clap::ArgGroup::new("tier"))]
 pub(crate) struct Options {
     /// Run only these suites; `vm` includes `vm/kills` (see --all --list)
-    #[arg(conflicts_with = "ci")]
+    #[arg(conflicts_with_all = ["ci", "changed"])]
     suites: Vec<String>,
     /// Run every test once, instead of a sample
     #[arg(long, group = "tier")]
@@ -52,15 +55,40 @@ pub(crate) struct Options {
     /// Run what CI adds to the sample: the suites for every commit, and a shard of the remainder
     #[arg(long, group = "tier")]
     ci: bool,
+    /// Run lint and the suites that the changes since BASE can affect, and repeat new and changed tests under
+    /// load [default: origin/main, else the upstream branch, else HEAD]
+    #[arg(long, value_name = "BASE", group = "tier")]
+    changed: Option<Option<String>>,
     /// Run only part K of N parts that take about equally long
     #[arg(long, value_name = "K/N", requires = "tier")]
     shard: Option<Shard>,
-    /// List the chosen suites with their usual times, and exit
+    /// List the chosen suites with their usual times, and exit; with --changed, say why each was chosen
     #[arg(long)]
     list: bool,
     /// Install the packages and tools that the tests need, and exit
     #[arg(long)]
     prepare: bool,
+}
+
+/// What a run does.
+struct Plan {
+    suites: Vec<&'static Suite>,
+    /// Why `--changed` has chosen each suite.
+    reasons: BTreeMap<&'static str, String>,
+    /// The names of the test functions that are repeated under load.
+    changed_tests: BTreeSet<String>,
+}
+
+impl Plan {
+    fn list(&self) {
+        for Suite { name, group, seconds, about, .. } in &self.suites {
+            let text = self.reasons.get(name).map_or(*about, String::as_str);
+            println!("{name:<20} {:<12} {seconds:>4} s  {text}", group.label());
+        }
+        for test in &self.changed_tests {
+            println!("repeated under load: {test}");
+        }
+    }
 }
 
 impl Options {
@@ -69,7 +97,23 @@ impl Options {
     }
 
     fn is_sample(&self) -> bool {
-        self.suites.is_empty() && !(self.all || self.full || self.ci)
+        self.suites.is_empty() && !(self.all || self.full || self.ci || self.changed.is_some())
+    }
+
+    fn plan(&self) -> Result<Plan, Error> {
+        let Some(base) = &self.changed else {
+            return Ok(Plan {
+                suites: self.choose()?,
+                reasons: BTreeMap::new(),
+                changed_tests: BTreeSet::new(),
+            });
+        };
+        let changes = Changes::since(base.as_deref())?;
+        println!("=== {} files have changed since {}", changes.file_count(), changes.base);
+        let reasons = changes.affected_suites()?;
+        let affected = SUITES.iter().filter(|suite| reasons.contains_key(suite.name)).collect();
+        let suites = self.shard.unwrap_or(Shard::WHOLE).of(affected);
+        Ok(Plan { suites, reasons, changed_tests: changes.tests() })
     }
 
     fn choose(&self) -> Result<Vec<&'static Suite>, Error> {
@@ -95,26 +139,24 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let start = Instant::now();
-    let chosen = options.choose()?;
-    if chosen.is_empty() {
+    let plan = options.plan()?;
+    if plan.suites.is_empty() {
         return Err(Error::Usage("this shard has no suites; use fewer shards".into()));
     }
     if options.list {
-        for Suite { name, group, seconds, about, .. } in chosen {
-            println!("{name:<20} {:<12} {seconds:>4} s  {about}", group.label());
-        }
+        plan.list();
         return Ok(0);
     }
     if options.prepare {
         return prepare().map(|()| 0);
     }
-    if chosen.iter().any(|suite| suite.needs_build()) {
+    if plan.suites.iter().any(|suite| suite.needs_build()) {
         root::rerun("run the tests, which mount file systems, create namespaces and switch users")?;
         build(options)?;
         println!("=== built in {} s", start.elapsed().as_secs());
     }
-    let outcomes = schedule::run(chosen, options.scale());
-    Ok(report(options, outcomes, start.elapsed()))
+    let outcomes = schedule::run(plan.suites, options.scale(), &plan.changed_tests);
+    Ok(report(options, &plan.changed_tests, outcomes, start.elapsed()))
 }
 
 /// Installs what the suites would otherwise install on first use.
@@ -132,7 +174,7 @@ fn prepare() -> Result<(), Error> {
 fn build(options: &Options) -> Result<(), Error> {
     println!("=== building the workspace");
     thread::scope(|scope| {
-        if options.suites.is_empty() {
+        if options.suites.is_empty() && options.changed.is_none() {
             // Download while the compiler runs. After an error, the suite that lacks something tries again
             // and reports it.
             scope.spawn(|| {
@@ -145,7 +187,12 @@ fn build(options: &Options) -> Result<(), Error> {
 }
 
 /// Prints the times, the failures and the totals. Returns the exit code.
-fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration) -> u8 {
+fn report(
+    options: &Options,
+    changed_tests: &BTreeSet<String>,
+    outcomes: Vec<(&Suite, Outcome)>,
+    elapsed: Duration,
+) -> u8 {
     let mut total = Tally::default();
     let mut failed = Vec::new();
     println!("\n=== times; those of single tests are in {}", runner::log_dir().display());
@@ -167,6 +214,9 @@ fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration
     for rate in &total.rates {
         println!("{rate}");
     }
+    for test in changed_tests.difference(&total.repeated_changes) {
+        println!("{test} has changed, but was not repeated under load: no suite has named it as passed");
+    }
     let command = options.scale().pick("cargo xtask test", "cargo xtask test --full");
     if !failed.is_empty() {
         println!("\nRerun the failed suites with: {command} {}", failed.join(" "));
@@ -179,8 +229,6 @@ fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use clap::Parser;
 
     use super::*;
@@ -235,7 +283,9 @@ mod tests {
 
     #[test]
     fn invalid_choices_are_rejected() {
-        for line in ["--shard=1/2", "--all --shard=0/2", "--all --shard=3/2", "--ci --stop-after=1"] {
+        for line in
+            ["--shard=1/2", "--all --shard=0/2", "--all --shard=3/2", "--ci --stop-after=1", "lint --changed"]
+        {
             assert!(Cli::try_parse_from(format!("test {line}").split(' ')).is_err(), "{line}");
         }
         assert!(Cli::parse_from(["test", "lint", "hos"]).options.choose().is_err());

@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
@@ -43,7 +45,7 @@ pub(super) enum Attempt {
 /// The results of the repeats of one test.
 #[derive(Default)]
 pub(super) struct Rate {
-    repeats: usize,
+    pub(super) repeats: usize,
     /// The report of each repeat that has failed.
     pub(super) failures: Vec<String>,
     /// Why there were fewer repeats than planned.
@@ -102,6 +104,31 @@ impl fmt::Display for Rate {
     }
 }
 
+/// Calls a function while a thread spins on each CPU.
+pub(super) fn under_load<T>(work: impl FnOnce() -> T) -> T {
+    /// Ends the spinning even if the function panics.
+    struct Stop<'a>(&'a AtomicBool);
+
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = Stop(&is_over);
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        work()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,7 +153,7 @@ mod tests {
     fn a_repeat_that_the_limit_ends_is_no_failure_and_uses_up_the_budget() {
         let budget = Budget::new(Duration::from_millis(10));
         let rate = Rate::measure(&budget, Duration::ZERO, |limit| {
-            std::thread::sleep(limit);
+            thread::sleep(limit);
             Ok(Attempt::Failed("terminated".into()))
         });
         assert!(rate.to_string().starts_with("0 of 0 repeats failed (the time for repeats ended"), "{rate}");

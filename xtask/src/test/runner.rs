@@ -14,8 +14,8 @@ use crossbeam_channel::RecvTimeoutError;
 use indicatif::ProgressBar;
 use rustix::thread::{CapabilitySet, capabilities};
 
-use super::framework::{Framework, TestResult};
-use super::repeat::{Attempt, FAILURE_BUDGET, Rate};
+use super::framework::{Framework, TestResult, function_of, without_parameters};
+use super::repeat::{Attempt, Budget, FAILURE_BUDGET, Rate, TEST_TIME, under_load};
 use super::scale::Scale;
 use super::suites::Load;
 use super::tally::Tally;
@@ -58,6 +58,8 @@ pub(super) struct Runner {
     name: &'static str,
     pub(super) scale: Scale,
     load: Load,
+    /// The names of the test functions that are repeated under load.
+    changed_tests: BTreeSet<String>,
     spinner: ProgressBar,
     tally: Mutex<Tally>,
     log: Mutex<Vec<String>>,
@@ -65,7 +67,19 @@ pub(super) struct Runner {
 
 impl Runner {
     pub(super) fn new(name: &'static str, scale: Scale, load: Load, spinner: ProgressBar) -> Self {
-        Self { name, scale, load, spinner, tally: Mutex::default(), log: Mutex::default() }
+        Self {
+            name,
+            scale,
+            load,
+            changed_tests: BTreeSet::new(),
+            spinner,
+            tally: Mutex::default(),
+            log: Mutex::default(),
+        }
+    }
+
+    pub(super) fn with_changed_tests(self, changed_tests: BTreeSet<String>) -> Self {
+        Self { changed_tests, ..self }
     }
 
     /// Runs a suite. Its errors and panics count as failures, so that the other suites continue.
@@ -171,18 +185,26 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the tests of a framework, and repeats those that fail. `only` prepares the command for one of them.
+    /// Runs the tests of a framework, and repeats those that fail or have changed. `only` prepares the command
+    /// for one of them.
     pub(super) fn count_each(
         &self,
         framework: Framework,
-        all: Command,
+        mut all: Command,
         only: impl Fn(&str) -> Result<Command, Error>,
     ) -> Result<(), Error> {
+        if !self.changed_tests.is_empty() {
+            all.args(framework.naming_all_tests());
+        }
         let mut failed = BTreeSet::new();
+        let mut changed = BTreeSet::new();
         let exit = self.run(&all, None, |line| {
             self.print(line);
-            if let Some(TestResult { test, has_passed: false }) = framework.parse(line) {
+            let Some(TestResult { test, has_passed }) = framework.parse(line) else { return };
+            if !has_passed {
                 failed.insert(test);
+            } else if self.changed_tests.contains(function_of(&test)) {
+                changed.insert(without_parameters(&test).to_owned());
             }
         })?;
         self.record_tests(&exit);
@@ -192,7 +214,25 @@ impl Runner {
         for test in &failed {
             self.repeat_failed(test, Duration::ZERO, |limit| self.attempt(&only(test)?, limit));
         }
+        for test in changed.difference(&failed) {
+            self.repeat_changed(test, &only(test)?);
+        }
         Ok(())
+    }
+
+    /// Repeats a test that has passed, under load. It fails if any repeat does.
+    fn repeat_changed(&self, test: &str, command: &Command) {
+        self.print(&format!("--- repeating {test} under load, because it has changed"));
+        let budget = Budget::new(TEST_TIME);
+        let rate =
+            under_load(|| Rate::measure(&budget, Duration::ZERO, |limit| self.attempt(command, limit)));
+        self.record_rate(&format!("{test}: under load, {rate}"));
+        self.record(Tally { repeated_changes: [function_of(test).into()].into(), ..Tally::default() });
+        if let Some(report) = rate.failures.first() {
+            self.record(Tally::failure(report.clone()));
+        } else if rate.repeats == 0 {
+            self.fail(&format!("{test} has not passed once under load"));
+        }
     }
 
     /// Runs the command of a framework for one test.
@@ -355,6 +395,7 @@ mod tests {
             if [ $(($(wc -l <runs) % 5)) = 1 ]; then echo FAILED a.py::f; echo 0 passed, 1 failed; exit 1; fi
             echo PASSED a.py::f; echo 1 passed, 0 failed",
         );
+        // The shell takes the options for pytest as its positional parameters.
         command.current_dir(dir.path());
         command
     }
@@ -372,6 +413,19 @@ mod tests {
             let tally = runner("xtask/flaky").execute(|runner| run(runner, &dir)).tally;
             assert_eq!(tally.to_string(), "0 passed, 1 failed");
             assert!(tally.rates.concat().ends_with("2 of 10 repeats failed"), "{tally:?}");
+        }
+    }
+
+    #[test]
+    fn a_changed_test_that_fails_only_in_a_repeat_fails_the_suite() {
+        for (changed, expected) in [("f", "1 passed, 1 failed"), ("g", "1 passed, 0 failed")] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("runs"), "\n").unwrap();
+            let run =
+                |runner: &Runner| runner.count_each(Framework::Pytest, flaky(&dir), |_| Ok(flaky(&dir)));
+            let tally =
+                runner("xtask/changed").with_changed_tests([changed.into()].into()).execute(run).tally;
+            assert_eq!(tally.to_string(), expected);
         }
     }
 

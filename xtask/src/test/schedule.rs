@@ -1,6 +1,7 @@
 //! Divides suites into shards, and overlaps those that leave CPUs idle.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::str::FromStr;
 use std::thread;
 
@@ -52,8 +53,12 @@ impl FromStr for Shard {
     }
 }
 
-/// Runs all the suites, and returns their outcomes sorted by name.
-pub(super) fn run(mut pending: Vec<&Suite>, scale: Scale) -> Vec<(&Suite, Outcome)> {
+/// Runs all the suites, and returns their outcomes sorted by name. They repeat the `changed_tests` under load.
+pub(super) fn run<'a>(
+    mut pending: Vec<&'a Suite>,
+    scale: Scale,
+    changed_tests: &BTreeSet<String>,
+) -> Vec<(&'a Suite, Outcome)> {
     // A full run checks fairness, which needs an idle machine.
     let load = |suite: &Suite| scale.pick(suite.load, Load::Alone);
     let slots = |suite: &Suite| load(suite).slots();
@@ -76,6 +81,7 @@ pub(super) fn run(mut pending: Vec<&Suite>, scale: Scale) -> Vec<(&Suite, Outcom
                 let suite = pending.remove(position);
                 running.push(suite);
                 let runner = Runner::new(suite.name, scale, load(suite), spinner.clone());
+                let runner = runner.with_changed_tests(changed_tests.clone());
                 scope.spawn(move || sender.send((suite, runner.execute(|runner| suite.run(runner)))));
                 continue;
             }
@@ -111,7 +117,7 @@ mod tests {
     fn every_suite_runs_although_others_fail() {
         let names = ["xtask/a", "xtask/b", "xtask/c", "xtask/d"];
         let suites = names.map(|name| Suite::for_test(name, fails));
-        let outcomes = run(suites.iter().collect(), Scale::Small);
+        let outcomes = run(suites.iter().collect(), Scale::Small, &BTreeSet::new());
         let failures: Vec<_> =
             outcomes.iter().map(|(suite, outcome)| (suite.name, outcome.tally.failed)).collect();
         assert_eq!(failures, names.map(|name| (name, 1)));

@@ -1,5 +1,6 @@
 //! Counts of passed and failed tests.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::AddAssign;
 
@@ -11,6 +12,8 @@ pub(crate) struct Tally {
     pub(crate) failures: Vec<String>,
     /// For each test that was repeated, how often it has failed. The counts above do not include repeats.
     pub(crate) rates: Vec<String>,
+    /// The test functions that were repeated because they have changed.
+    pub(crate) repeated_changes: BTreeSet<String>,
 }
 
 impl Tally {
@@ -59,6 +62,7 @@ impl AddAssign for Tally {
         self.failed += other.failed;
         self.failures.extend(other.failures);
         self.rates.extend(other.rates);
+        self.repeated_changes.extend(other.repeated_changes);
     }
 }
 
