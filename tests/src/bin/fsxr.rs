@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use scifs_tests::posix::execute::{self, Request};
 use scifs_tests::posix::shrink::{Exerciser, Failure};
-use scifs_tests::posix::steps::Steps;
+use scifs_tests::posix::steps::{Op, Steps};
 use scifs_tests::shared::map_mode::{MapMode, MapModes};
 use scifs_tests::shared::summary::print_summary;
 
@@ -89,6 +89,8 @@ fn exercise(options: &Options) -> std::io::Result<usize> {
     let mut exerciser =
         Exerciser::new(&dirs, &options.modes, Duration::from_secs(options.timeout_s), processes)?;
     let mut failed = Vec::new();
+    let mut passed = 0;
+    let mut unreached = Op::all(!options.no_mmap);
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let count = options.ops;
         let maps = !options.no_mmap;
@@ -98,9 +100,20 @@ fn exercise(options: &Options) -> std::io::Result<usize> {
             println!("seed {seed} FAILED  {}", failure.reason);
             let (shorter, reason) = exerciser.shrink(&request, &failure)?;
             print(options, &dirs, &shorter, &reason);
+        } else {
+            passed += 1;
+        }
+        for step in Steps::new(seed, count, dirs.len(), maps).steps {
+            if step.witness != step.node || dirs.len() == 1 {
+                unreached.retain(|op| *op != step.op);
+            }
         }
     }
-    print_summary(options.seeds as usize - failed.len(), &failed);
+    // The seeds alone decide this, so it cannot fail by chance.
+    if !unreached.is_empty() {
+        failed.push(format!("to reach {unreached:?} with a check on another node; raise --ops or --seeds"));
+    }
+    print_summary(passed, &failed);
     Ok(failed.len())
 }
 

@@ -17,6 +17,9 @@ const PAUSE: Duration = Duration::from_micros(100);
 /// All trials of an outage run at once, and for several seconds.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(20);
 
+/// How many trials are added at most, while no observation has raced with a change.
+const EXTRA_TRIALS_MAX: usize = 100;
+
 #[derive(Parser)]
 #[command(about = "Check that names, attributes and reads are linearizable")]
 struct Options {
@@ -69,17 +72,29 @@ fn run(options: &Options) -> Result<(), Error> {
         advance_during_outage(&mut trials, nodes)?;
     }
     let mut observations = 0;
-    for (number, mut trial) in trials.into_iter().enumerate() {
+    let mut lacks_race = !trials.is_empty();
+    let mut prepared = trials.into_iter();
+    for number in 0..options.trials + EXTRA_TRIALS_MAX {
+        let (mut trial, has_begun) = match prepared.next() {
+            Some(trial) => (trial, options.outage),
+            None if lacks_race => (Trial::prepare(&config, number)?, false),
+            None => break,
+        };
         watchdog.set_progress(format!("running trial {number}"));
         let node = first_changer(number, nodes);
-        if !options.outage {
+        if !has_begun {
             trial.observe()?;
             trial.wait_until_warm();
             trial.advance(node)?;
         }
         // This change meets the leases that the first node has kept across its own.
         trial.advance((node + 1) % nodes)?;
-        observations += trial.finish()?;
+        let coverage = trial.finish()?;
+        observations += coverage.calls;
+        lacks_race &= !coverage.has_raced;
+    }
+    if lacks_race {
+        return Err(Error::Inconclusive(options.trials + EXTRA_TRIALS_MAX));
     }
     println!("{observations} observations");
     for round in 0..options.crossings {

@@ -21,7 +21,7 @@ use super::network::{self, Host};
 use super::workload::{Counts, Workload, within};
 use crate::cluster::Rng;
 
-/// How long the workload runs on the healthy cluster before each fault.
+/// How long the workload runs at least on the healthy cluster before each fault.
 const WARM_UP: Duration = Duration::from_millis(1500);
 
 /// How long pages may remain unavailable after all nodes have rejoined, in failure timeouts.
@@ -29,7 +29,7 @@ const RESTORE_TIMEOUTS: u32 = 5;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// Number of faults
+    /// Number of faults; the run continues until it has injected each kind
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u64).range(1..))]
     faults: u64,
     /// Seed for the faults and the workload [default: random]
@@ -190,6 +190,7 @@ pub fn run(options: &Options) -> Result<Report> {
 struct Coordinator<'a> {
     options: &'a Options,
     abort: &'a Abort,
+    counts: Arc<Counts>,
     report: &'a mut Report,
     /// Dropped before the workload, because clients cannot exit while their daemon is paused.
     cluster: Cluster<'a>,
@@ -200,6 +201,7 @@ struct Coordinator<'a> {
     spares: Vec<Host>,
     /// The kinds that remain before any is repeated.
     deck: Vec<Kind>,
+    has_drawn_each_kind: bool,
     rng: Rng,
     progress: ProgressBar,
 }
@@ -237,6 +239,7 @@ impl<'a> Coordinator<'a> {
         Ok(Self {
             options,
             abort,
+            counts: Arc::clone(counts),
             report,
             cluster,
             workload,
@@ -244,6 +247,7 @@ impl<'a> Coordinator<'a> {
             members,
             spares,
             deck: Vec::new(),
+            has_drawn_each_kind: false,
             rng,
             progress,
         })
@@ -251,16 +255,17 @@ impl<'a> Coordinator<'a> {
 
     fn run(&mut self) -> Result {
         let timeout = Duration::from_millis(self.options.failure_timeout_ms);
-        while self.report.faults < self.options.faults {
+        while self.report.faults < self.options.faults || !self.has_drawn_each_kind {
             // Preferring the nodes that have been healthy longest avoids the rejoin backoff of flapping nodes.
             self.members.swap(0, within(&mut self.rng, 0..2));
             // The first member is the victim of most faults.
             let server = self.members[usize::from(self.rng.one_in(5))];
             self.members.iter().try_for_each(|host| self.workload.start(*host))?;
             self.workload.suspend_for(|| self.applications.start(&self.members, server))?;
-            self.abort.sleep(WARM_UP)?;
+            self.warm_up()?;
             self.applications.databases.allow_errors();
             let kind = self.next_kind();
+            self.has_drawn_each_kind |= self.deck.is_empty();
             self.inject(kind)?;
             // The clients keep running while nodes rejoin.
             let deadline = self.cluster.settle().map(|_| Instant::now() + timeout * RESTORE_TIMEOUTS)?;
@@ -293,6 +298,23 @@ impl<'a> Coordinator<'a> {
             self.applications.stop(*host)?;
         }
         self.workload.finish()
+    }
+
+    /// Waits until the clients and the databases are at work. A fault in an idle cluster would prove little.
+    fn warm_up(&self) -> Result {
+        let operations = || self.counts.succeeded.load(Ordering::SeqCst);
+        let commits = || self.applications.databases.commits();
+        let (operations_before, commits_before) = (operations(), commits());
+        self.abort.sleep(WARM_UP)?;
+        self.abort.retry(|| {
+            if operations() == operations_before {
+                return Err("the clients have completed no operation on the healthy cluster".into());
+            }
+            if commits() == commits_before {
+                return Err("the databases have made no commit on the healthy cluster".into());
+            }
+            Ok(())
+        })
     }
 
     /// Draws a kind of fault, or first returns the join or leave that makes it possible.

@@ -24,6 +24,19 @@ pub struct FaultPlan {
     pub nodes_max: usize,
 }
 
+/// An event that the state of the cluster must allow, so that drawing it does not ensure it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mark {
+    Crash,
+    Expulsion,
+    Leave,
+    Commit,
+}
+
+impl Mark {
+    pub(super) const ALL: [Self; 4] = [Self::Crash, Self::Expulsion, Self::Leave, Self::Commit];
+}
+
 // Generous liveness bounds, in multiples of the failure timeout.
 const FORMATION_TIMEOUTS: u32 = 15;
 const RECOVERY_TIMEOUTS: u32 = 20;
@@ -57,6 +70,9 @@ impl World {
         }
         // Let every outstanding command complete or time out.
         self.run(COMMAND_TIMEOUT * 2, |_| false)?;
+        if self.calls().iter().any(|call| matches!(call.ended, Some((_, Ok(_))))) {
+            self.reached.insert(Mark::Commit);
+        }
         self.check(&Event::End)
     }
 
@@ -128,6 +144,7 @@ impl World {
             return;
         }
         self.crash(self.nodes[host].id);
+        self.reached.insert(Mark::Crash);
         if self.rng.one_in(3) {
             self.restart(host);
         }
@@ -160,6 +177,7 @@ impl World {
         for host in 0..self.nodes.len() {
             let node = &self.nodes[host];
             if !node.crashed && !node.leaving && node.end().is_some() {
+                self.reached.insert(Mark::Expulsion);
                 self.restart(host);
             }
         }
@@ -206,6 +224,7 @@ impl World {
         self.trace(|| format!("{} leaves", self.nodes[host].id));
         self.nodes[host].leaving = true;
         self.nodes[host].cluster.leave(None);
+        self.reached.insert(Mark::Leave);
     }
 
     /// Reports a message loss, possibly with a stale departure count.

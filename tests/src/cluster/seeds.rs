@@ -1,5 +1,6 @@
 //! Runs many seeds in parallel and reports the first failure with a command that reproduces it.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 use scios::cluster::Timing;
 use scios::verbs::sim::SimConfig;
 
+use super::faults::Mark;
 use super::node::lock;
 use super::{Failure, FaultPlan, Rng, Setup, World};
 
@@ -26,6 +28,10 @@ impl Scenario {
 
     /// Runs the simulation for one seed. The seed determines the whole run.
     pub fn simulate(&self, seed: u64) -> Result<(), Failure> {
+        self.run(seed).map(drop)
+    }
+
+    fn run(&self, seed: u64) -> Result<BTreeSet<Mark>, Failure> {
         let mut rng = Rng::new(seed);
         let delay_max_us = [200, 2_000, 20_000][rng.between(0, 3) as usize];
         let config = SimConfig {
@@ -46,7 +52,9 @@ impl Scenario {
             fault_interval: Duration::from_millis(rng.between(60, 500)),
             nodes_max: self.nodes + 2,
         };
-        World::new(seed, config, setup).simulate(&plan)
+        let mut world = World::new(seed, config, setup);
+        world.simulate(&plan)?;
+        Ok(world.reached.clone())
     }
 }
 
@@ -58,8 +66,16 @@ pub fn requested_seed() -> Option<u64> {
 /// Runs one seed.
 type Simulation<'a> = &'a (dyn Fn(u64) -> Result<(), Failure> + Sync);
 
+/// Runs seeds as [`run_simulations`] does, and asserts that together they have had each kind of event.
 pub fn run_seeds(test: &str, scenario: &Scenario, count: u64) {
-    run_simulations(test, count, &|seed| scenario.simulate(seed));
+    let unreached = Mutex::new(BTreeSet::from(Mark::ALL));
+    run_simulations(test, count, &|seed| {
+        let reached = scenario.run(seed)?;
+        lock(&unreached).retain(|mark| !reached.contains(mark));
+        Ok(())
+    });
+    let unreached = lock(&unreached);
+    assert!(unreached.is_empty() || requested_seed().is_some(), "no seed has reached {unreached:?}");
 }
 
 /// Runs seeds `1..=count` and panics on the first failure, naming `test` in the reproduction command.

@@ -1,5 +1,6 @@
 //! The simulated world: the network, the nodes, and the step loop that checks invariants.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use scios::verbs::Fabric;
 use scios::verbs::sim::{SimConfig, SimNet};
 use scios::{Nanos, NodeId};
 
+use super::faults::Mark;
 use super::node::lock;
 use super::{Call, InstalledView, Journal, Rng, Setup, SimNode};
 use crate::invariants::{Event, Invariant, all};
@@ -39,6 +41,8 @@ pub struct World {
     pub next_command: u64,
     pub last_crash: Option<Nanos>,
     pub invariants: Vec<Box<dyn Invariant>>,
+    /// The rare events that this run has had.
+    pub(super) reached: BTreeSet<Mark>,
     verbose: bool,
 }
 
@@ -54,6 +58,7 @@ impl World {
             next_command: 1,
             last_crash: None,
             invariants: all(),
+            reached: BTreeSet::new(),
             verbose: std::env::var_os("SCIFS_VERBOSE").is_some(),
         }
     }

@@ -17,7 +17,10 @@ const SHARE_OF_MANY_PERCENT_MIN: u64 = 25;
 /// The minimum on a loaded machine. A writer may be descheduled while its node owns the page, so the counts
 /// can only reveal outright starvation.
 const SHARE_DISTURBED_PERCENT_MIN: u64 = 5;
+const VICTIM_LIFE_NS_MAX: u64 = 60_000_000;
 const FAIR_WITHIN_ROUNDS: u32 = 4;
+/// How many rounds a case may take to reach what it is for. One is enough unless processes wait long for a CPU.
+const ROUNDS_MAX: u32 = 20;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -42,10 +45,23 @@ pub enum HammerError {
     Mismatch { location: String, detail: &'static str, found: u64, expected: u64 },
     #[error("worker {worker} starved: it completed {done} of {total} operations")]
     Starved { worker: usize, done: u64, total: u64 },
+    #[error("the case is inconclusive, because in none of {ROUNDS_MAX} rounds {0}")]
+    Inconclusive(&'static str),
     #[error("too many processes for the counter slots: {0}")]
     TooMany(usize),
     #[error("node {node} leaked {left} {detail} after all processes exited")]
     Leak { node: usize, detail: &'static str, left: u64 },
+}
+
+/// Runs rounds, which get their number from 0, until one has a result. `goal` says what such a round has done.
+/// An error ends the case at once.
+pub(super) fn until_reached<T>(
+    goal: &'static str,
+    mut round: impl FnMut(u32) -> Result<Option<T>, HammerError>,
+) -> Result<T, HammerError> {
+    (0..ROUNDS_MAX)
+        .find_map(|number| round(number).transpose())
+        .unwrap_or(Err(HammerError::Inconclusive(goal)))
 }
 
 /// Runs a workload in all processes concurrently and returns their operation counts. An unfair round may be
@@ -54,7 +70,11 @@ pub fn hammer(config: &Config, work: Workload, processes: usize) -> Result<Vec<u
     let mut all = vec![0; processes];
     let mut round = 1;
     loop {
-        let done = one_round(config, work, processes)?;
+        let done = until_reached("two workers have competed", |_| {
+            let done = one_round(config, work, processes)?;
+            let working = done.iter().filter(|done| **done > 0).count();
+            Ok((working >= 2).then_some(done))
+        })?;
         for (all, done) in all.iter_mut().zip(done) {
             *all += done;
         }
@@ -96,6 +116,14 @@ fn one_round(config: &Config, work: Workload, processes: usize) -> Result<Vec<u6
 /// Repeatedly kills and replaces workers at random times while the first two keep running. Returns the number
 /// of kills.
 pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
+    // On a slow machine, the victims need longer lives to get as far as their first store.
+    until_reached("a survivor and a killed worker have both stored", |round| {
+        kill_round(config, VICTIM_LIFE_NS_MAX << round)
+    })
+}
+
+/// Returns the number of kills, unless the survivors or the killed workers have stored nothing.
+fn kill_round(config: &Config, life_ns_max: u64) -> Result<Option<u64>, HammerError> {
     let processes = 4;
     let mut case = Case::new(config, processes)?;
     let (start_ns, end_ns) = case.time_window();
@@ -106,7 +134,7 @@ pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
     let mut at_ns = start_ns;
     let mut killed = 0;
     while at_ns < end_ns {
-        at_ns += random.between(1_000_000, 60_000_000);
+        at_ns += random.between(1_000_000, life_ns_max);
         wait_until(at_ns.min(end_ns));
         let victim = random.between(2, processes as u64) as usize;
         case.workers[victim] = case.start(victim)?;
@@ -114,8 +142,9 @@ pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
         case.send(Workload::Wander, victim, start_ns, end_ns);
     }
     let survivors = case.recv(0, end_ns)? + case.recv(1, end_ns)?;
+    let mut spared = 0;
     for victim in 2..processes {
-        case.recv(victim, end_ns)?;
+        spared += case.recv(victim, end_ns)?;
     }
     for node in 0..config.dirs.len() {
         let total = case.sum(node, 0)?;
@@ -123,8 +152,9 @@ pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
             return Err(case.mismatch(node, "the sum of all counters", total, survivors));
         }
     }
+    let is_reached = survivors > 0 && case.sum(0, 0)? > survivors + spared;
     case.remove_file()?;
-    Ok(killed)
+    Ok(is_reached.then_some(killed))
 }
 
 /// Verifies the final file contents on every node.

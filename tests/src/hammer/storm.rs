@@ -6,7 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::case::{Case, recv_number};
-use super::run::{Config, HammerError};
+use super::run::{Config, HammerError, until_reached};
 use super::victim::{Control, ControlField, SURVIVORS_OFFSET, VICTIMS_OFFSET};
 use crate::shared::clock::sleep_ns;
 use crate::shared::map_mode::MapMode;
@@ -31,6 +31,13 @@ pub struct Stats {
 
 /// Runs a storm with `kills` divided among the nodes. Calls `on_progress` whenever it makes progress.
 pub fn storm(config: &Config, kills: u64, on_progress: impl Fn(&str)) -> Result<Stats, HammerError> {
+    until_reached("the victims and all survivors have stored", |_| {
+        let stats = one_storm(config, kills, &on_progress)?;
+        Ok((stats.added > 0 && !stats.survivors.contains(&0)).then_some(stats))
+    })
+}
+
+fn one_storm(config: &Config, kills: u64, on_progress: impl Fn(&str)) -> Result<Stats, HammerError> {
     let before = resource_usage(config)?;
     let mut case = Case::new(config, 0)?;
     let control = Control::new()

@@ -12,7 +12,7 @@ mod trial;
 use std::io;
 
 pub use life_cycle::STEP_COUNT;
-pub use trial::{Config, Trial};
+pub use trial::{Config, Coverage, Trial};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -20,6 +20,8 @@ pub enum Error {
     Io(#[from] io::Error),
     #[error("{operation} failed on node {node}: {error}")]
     Call { operation: String, node: usize, error: io::Error },
+    #[error("in {0} trials, no node has observed a file while another node was changing it")]
+    Inconclusive(usize),
     #[error("the history of {directory} is not linearizable: {reason}")]
     NotLinearizable { directory: String, reason: String },
 }

@@ -45,6 +45,15 @@ impl Config {
     }
 }
 
+/// What the observers of a trial have done.
+#[derive(Debug)]
+pub struct Coverage {
+    /// The calls that have had a result.
+    pub calls: usize,
+    /// Whether a call has overlapped a change on another node.
+    pub has_raced: bool,
+}
+
 #[derive(Debug)]
 pub struct Trial {
     shared: Arc<Shared>,
@@ -134,8 +143,8 @@ impl Trial {
         Ok(end.is_some())
     }
 
-    /// Stops the observers, checks the history, and returns how many of their calls have had a result.
-    pub fn finish(self) -> Result<usize, Error> {
+    /// Stops the observers and checks the history.
+    pub fn finish(self) -> Result<Coverage, Error> {
         self.shared.is_over.store(true, Ordering::SeqCst);
         let mut history = Vec::new();
         let mut calls = 0;
@@ -144,8 +153,14 @@ impl Trial {
             history.extend(observer.history);
             calls += observer.calls;
         }
+        let races_with = |change: &Change, seen: &Observation| {
+            seen.node != change.node
+                && seen.end > change.start
+                && change.end.is_none_or(|end| seen.start < end)
+        };
+        let has_raced = self.changes.iter().any(|change| history.iter().any(|seen| races_with(change, seen)));
         match checker::check(self.first_state, &self.changes, &mut history) {
-            Ok(()) => Ok(calls),
+            Ok(()) => Ok(Coverage { calls, has_raced }),
             Err(reason) => Err(Error::NotLinearizable { directory: self.shared.directory.clone(), reason }),
         }
     }

@@ -287,6 +287,10 @@ impl Host {
         self.settle(cx)
     }
 
+    pub fn spilled_pages(&self) -> usize {
+        self.spilled.len()
+    }
+
     /// Fails if an effect needs a page that is on the disk, and discards the spilled pages that it replaces.
     fn check_spilled(&mut self, effect: &Effect) -> Result<(), Violation> {
         let is_retained = |page| self.engine.page(page).is_some_and(|view| view.is_retained);

@@ -46,6 +46,8 @@ pub struct Summary {
     pub repairs: usize,
     /// The logged diffs that a home has had applied to a backup.
     pub replays: usize,
+    /// The pages that were on the disk after each spill.
+    pub spilled: usize,
 }
 
 impl Summary {
@@ -65,6 +67,7 @@ impl Summary {
         self.flushes += other.flushes;
         self.repairs += other.repairs;
         self.replays += other.replays;
+        self.spilled += other.spilled;
     }
 }
 
@@ -485,7 +488,11 @@ impl Sim {
                 let page = *self.random.pick(&self.pages);
                 self.with(node, |host, cx| host.evict(cx, page))
             }
-            Action::Spill => self.with(node, Host::spill),
+            Action::Spill => {
+                self.with(node, Host::spill)?;
+                self.summary.spilled += self.nodes[node].host.as_ref().map_or(0, Host::spilled_pages);
+                Ok(())
+            }
             Action::View { view } => {
                 let input = Input::View(self.membership.views[view].clone());
                 self.with(node, |host, cx| host.feed(cx, input, &[]))

@@ -57,6 +57,11 @@ impl Op {
         (Op::SeekHole, 25),
     ];
 
+    /// Returns the operations that a sequence may have.
+    pub fn all(maps: bool) -> Vec<Self> {
+        Self::WEIGHTS.into_iter().map(|(op, _)| op).filter(|op| maps || !op.maps()).collect()
+    }
+
     fn maps(self) -> bool {
         matches!(self, Op::MapRead | Op::MapWrite | Op::Msync)
     }

@@ -90,7 +90,9 @@ fn the_simulator_detects_bugs_in_replicas() {
 
 #[test]
 fn spilled_pages_are_read_back_before_any_use() {
-    simulate(300, run_spilling);
+    if let Some(total) = simulate(300, run_spilling) {
+        assert!(total.spilled > total.nodes, "too few pages were spilled: {total:?}");
+    }
 }
 
 #[test]

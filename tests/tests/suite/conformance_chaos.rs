@@ -169,31 +169,48 @@ fn assert_no_gaps(log: &[Recorded]) {
     }
 }
 
-fn run(seed: u64) -> (u64, u64) {
+#[derive(Debug, PartialEq, Eq)]
+struct Summary {
+    trace_digest: u64,
+    events: u64,
+    /// The messages that were sent during the faults, and have arrived.
+    messages: usize,
+    disconnects: usize,
+}
+
+fn run(seed: u64) -> Summary {
     let mut chaos = Chaos::new(seed);
     for _ in 0..ACTIONS {
         chaos.act();
     }
     chaos.converges();
+    let (mut messages, mut disconnects) = (0, 0);
     let live_recorders = chaos.members.iter().map(|member| &member.recorder);
     for recorder in live_recorders.chain(&chaos.dead) {
         recorder.check_invariants().unwrap_or_else(|what| panic!("{what}; saw {recorder:?}"));
         recorder.with(assert_no_gaps);
+        messages += recorder
+            .count(|event| matches!(event, Recorded::Message { bytes, .. } if bytes.starts_with(b"n")));
+        disconnects += recorder.count(|event| matches!(event, Recorded::Down { .. }));
     }
-    (chaos.net.trace_digest(), chaos.net.events())
+    Summary { trace_digest: chaos.net.trace_digest(), events: chaos.net.events(), messages, disconnects }
 }
 
 #[test]
 fn event_logs_stay_valid_under_random_faults() {
     let one = std::env::var("SCIFS_SEED").ok().map(|seed| seed.parse().expect("SCIFS_SEED is a number"));
     let seeds = one.map_or(1..=scios::sample_size(40, 300), |seed: u64| seed..=seed);
-    for seed in seeds {
-        let run = std::panic::catch_unwind(|| run(seed));
-        assert!(
-            run.is_ok(),
-            "seed {seed} failed; reproduce with: SCIFS_SEED={seed} cargo test -p scifs-tests under_random_faults"
-        );
+    let mut eventful_runs = 0;
+    for seed in seeds.clone() {
+        let Ok(summary) = std::panic::catch_unwind(|| run(seed)) else {
+            panic!(
+                "seed {seed} failed; reproduce with: SCIFS_SEED={seed} cargo test -p scifs-tests under_random_faults"
+            );
+        };
+        eventful_runs += usize::from(summary.messages > 0 && summary.disconnects > 0);
     }
+    let is_reached = eventful_runs > seeds.count() / 2;
+    assert!(is_reached || one.is_some(), "only {eventful_runs} runs had both messages and disconnects");
 }
 
 #[test]

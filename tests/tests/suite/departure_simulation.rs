@@ -45,7 +45,11 @@ fn clean_stops_lose_nothing_and_refusals_are_true() {
 
 #[test]
 fn nothing_is_lost_if_the_state_node_stops_first() {
-    sum_seeds(scios::sample_size(40, 500), |seed| run_state_node_first(seed, None));
+    let run = |seed| run_state_node_first(seed, None);
+    let Some((_, total)) = sum_seeds(scios::sample_size(40, 500), run) else { return };
+    for event in ["handovers", "ticks without state="] {
+        assert!(total.get(event) > 0, "no run covered `{event}`: {total:?}");
+    }
 }
 
 #[test]

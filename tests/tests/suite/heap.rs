@@ -13,6 +13,7 @@ use serde_json::Value;
 const NODES: usize = 3;
 /// Bounds the longest request on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(600);
+const KILLS_MAX: usize = 1000;
 
 struct Fixture {
     /// One for each node. They are dropped before the cluster.
@@ -137,19 +138,21 @@ fn many_times_the_heap_size_passes_through_it_and_the_memory_is_returned() {
 fn survivors_continue_while_processes_are_killed_as_they_allocate_lock_and_collect() {
     let mut fixture = Fixture::new();
     fixture.ask_all::<()>("start");
-    let kills = sample_size(60, 1000);
+    let mut kills = 0;
     let mut deaths_reported = 0;
-    for kill in 1..=kills {
-        let mut victim = fixture.spawn(kill % NODES);
+    while kills < sample_size(60, 1000) || deaths_reported == 0 {
+        assert!(kills < KILLS_MAX, "none of {kills} victims has died while it held the mutex");
+        kills += 1;
+        let mut victim = fixture.spawn(kills % NODES);
         victim.send("start");
         // Some die while they open the heap or attach to the collector.
-        if kill % 8 != 0 {
+        if kills % 8 != 0 {
             receive::<()>(&mut victim);
         }
         std::thread::sleep(Duration::from_micros(fixture.random.below(40_000)));
         assert!(victim.kill_and_wait(Instant::now() + TIMEOUT));
         assert!(!victim.recv(Instant::now() + TIMEOUT).is_ok_and(|reply| reply.starts_with("failed")));
-        if kill % 20 == 0 {
+        if kills % 20 == 0 {
             deaths_reported = fixture.await_progress();
             assert_eq!(fixture.heap("check")["ok"], true);
         }

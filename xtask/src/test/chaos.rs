@@ -23,7 +23,7 @@ pub(super) fn two_replicas(runner: &Runner) -> Result<(), Error> {
 }
 
 pub(super) fn three_replicas(runner: &Runner) -> Result<(), Error> {
-    inject(runner, &format!("--replicas=3 --faults={}", runner.scale.pick(3, 200)))
+    inject(runner, &format!("--replicas=3 --faults={}", runner.scale.pick(4, 200)))
 }
 
 pub(super) fn checker(runner: &Runner, tests: Tests) -> Result<(), Error> {
