@@ -30,8 +30,10 @@ for user in 0 65534; do
     $run "$bin/scifs" status "$home/dsm/n1" | grep "cache on" || failures=1
     $run "$bin/histories" --dirs "$home/dsm/n1" "$home/dsm/n2" --trials 6 --crossings 2 --warm-passes 10 ||
         failures=1
-    $run "$bin/medley" --dirs "$home/dsm/n1" "$home/dsm/n2" --seconds 15 --round-ms 3000 --seed "$user" ||
-        failures=1
+    # Emulation makes a step many times slower, so the races decide how long this takes. Each user has half.
+    # Both seeds soon have a round with a linker on each node, without which one race cannot occur.
+    $run "$bin/medley" --dirs "$home/dsm/n1" "$home/dsm/n2" --seconds 15 --races 10 --round-ms 5000 \
+        --seed $((user == 0 ? 0 : 4)) || failures=1
     $run "$bin/scifs" dev down "$home/dsm"
 done
 exit "$failures"

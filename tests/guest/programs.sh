@@ -42,7 +42,8 @@ if [ -z "$huge_folios" ]; then
     exit "$failures"
 fi
 
-run medley --seconds 15 --round-ms 3000
+# Emulation makes a step many times slower, so the races decide how long this takes.
+run medley --seconds 15 --races 10 --round-ms 5000
 for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done

@@ -1,11 +1,13 @@
 //! `medley --dirs A B --seconds 60 --seed 1`: checks the bytes, the size and the mode of a file that stopped
-//! and starved processes on several mounts change at once. Exits with status 1 if any round fails.
+//! and starved processes on several mounts change at once. Exits with status 1 if any round fails,
+//! or if the rounds have not reached their races.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
+use scifs_tests::medley::races::RaceCounts;
 use scifs_tests::medley::round::{self, Config};
 use scifs_tests::medley::worker;
 use scifs_tests::shared::map_mode::{MapMode, MapModes};
@@ -42,9 +44,15 @@ struct Options {
     dirs: Vec<PathBuf>,
     #[command(flatten)]
     modes: MapModes,
-    /// Time after which no further round starts
+    /// Time after which no further round starts, once the races have been reached
     #[arg(long, default_value_t = 20)]
     seconds: u64,
+    /// How often each kind of race must occur
+    #[arg(long, default_value_t = 20)]
+    races: u64,
+    /// Further seconds after which the run fails if it has not reached the races
+    #[arg(long, default_value_t = 480)]
+    extension_s: u64,
     /// Seed of the first round; each further round adds one
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -75,22 +83,32 @@ fn run_rounds(options: Options) -> ExitCode {
     let started = Instant::now();
     let mut passed = 0;
     let mut failed = Vec::new();
+    let mut races = RaceCounts::default();
     for seed in options.seed.. {
         watchdog.set_progress(format!("running seed {seed}"));
         match round::run(&config, seed) {
-            Ok(steps) => {
+            Ok(coverage) => {
                 passed += 1;
-                println!("seed {seed} ok      {steps} steps");
+                races.add(coverage.races);
+                println!("seed {seed} ok      {} steps", coverage.steps);
             }
             Err(error) => {
                 failed.push(format!("seed {seed}"));
                 println!("seed {seed} FAILED  {error}");
             }
         }
-        if started.elapsed().as_secs() >= options.seconds {
+        let seconds = started.elapsed().as_secs();
+        if seconds < options.seconds {
+            continue;
+        }
+        // Rounds with only the two roles of a race would reach it sooner, but the known bugs need a third.
+        let Some(race) = races.lacking(options.races).filter(|_| failed.is_empty()) else { break };
+        if seconds >= options.seconds + options.extension_s {
+            failed.push(format!("to reach the race {race} {} times in {seconds} s", options.races));
             break;
         }
     }
+    println!("races: {races}");
     print_summary(passed, &failed);
     ExitCode::from(u8::from(!failed.is_empty()))
 }

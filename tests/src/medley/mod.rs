@@ -6,8 +6,10 @@
 //! - `round`: starts a random selection of workers on a new file, and disturbs them.
 //! - `worker`: the operations of each role, and their checks.
 //! - `oracle`: what the file may look like, in local memory that all workers share.
+//! - `races`: which operations have overlapped.
 
 mod oracle;
+pub mod races;
 pub mod round;
 pub mod worker;
 

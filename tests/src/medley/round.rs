@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use super::oracle::{Oracle, mode_of};
+use super::races::{RaceCounts, RaceDetector};
 use super::worker::{Assignment, Role};
 use super::{Error, named};
 use crate::cluster::Rng;
@@ -33,8 +34,14 @@ struct Participant {
     worker: Worker,
 }
 
-/// Runs a round, and returns how many steps its workers have made.
-pub fn run(config: &Config, seed: u64) -> Result<u64, Error> {
+/// What the workers of a round have done.
+#[derive(Debug)]
+pub struct Coverage {
+    pub steps: u64,
+    pub races: RaceCounts,
+}
+
+pub fn run(config: &Config, seed: u64) -> Result<Coverage, Error> {
     let mut rng = Rng::new(seed);
     let local = tempfile::TempDir::with_prefix("medley-")?;
     let oracle = Oracle::create(local.path())?;
@@ -81,7 +88,7 @@ pub fn run(config: &Config, seed: u64) -> Result<u64, Error> {
         oracle.check_bytes("the final pread", 0..size, |data| file.read_exact_at(data, 0))?;
     }
     named("unlink", fs::remove_file(&paths[creator]))?;
-    Ok(steps.iter().sum())
+    Ok(Coverage { steps: steps.iter().sum(), races: RaceDetector::open(local.path())?.counts() })
 }
 
 /// Waits for a number from each worker. A worker that got SIGBUS is reported with its exit status.

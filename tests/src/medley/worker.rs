@@ -13,6 +13,7 @@ use scios::limits::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::oracle::{CAPACITY, Oracle, Truncation};
+use super::races::{Operation, RaceDetector};
 use super::{Error, named};
 use crate::cluster::Rng;
 use crate::shared::clock::sleep_ns;
@@ -88,6 +89,7 @@ struct Actor {
     lasting_mapping: Option<Mapped>,
     is_noexec: bool,
     oracle: Oracle,
+    races: RaceDetector,
     rng: Rng,
 }
 
@@ -112,6 +114,7 @@ impl Actor {
             lasting_mapping,
             is_noexec,
             oracle: Oracle::open(&oracle)?,
+            races: RaceDetector::open(&oracle)?,
             rng: Rng::new(seed),
         })
     }
@@ -151,7 +154,8 @@ impl Actor {
 
     fn append(&mut self) -> Result<(), Error> {
         let bytes = self.pick_length();
-        self.oracle.append(bytes, |data| (&self.file).write_all(data))?;
+        self.oracle
+            .append(bytes, |data| self.races.watch(Operation::Append, || (&self.file).write_all(data)))?;
         if self.rng.one_in(2) {
             named("fsync", self.file.sync_all())?;
         }
@@ -179,7 +183,7 @@ impl Actor {
         self.oracle.announce(truncation);
         drop(exclusion);
 
-        named("ftruncate", self.file.set_len(new as u64))?;
+        named("ftruncate", self.races.watch(Operation::Truncation, || self.file.set_len(new as u64)))?;
         self.oracle.confirm(truncation);
 
         let _exclusion = self.oracle.exclude_data_users()?;
@@ -208,7 +212,7 @@ impl Actor {
             None => &named("mmap", Mapped::shared(&self.file, size, Access::ReadWrite))?,
         };
         if self.role != Role::Reader && !self.rng.one_in(4) {
-            self.oracle.store(mapping, target, value);
+            self.races.watch(Operation::Store, || self.oracle.store(mapping, target, value));
             if self.rng.one_in(16) {
                 named("msync", mapping.sync())?;
             }
@@ -234,7 +238,8 @@ impl Actor {
             1 => self.stat("fstat", 1, || self.file.metadata()),
             _ => {
                 let observation = self.oracle.observe("lseek");
-                observation.check_size(named("lseek", (&self.file).seek(SeekFrom::End(0)))?)
+                let size = self.races.watch(Operation::Query, || (&self.file).seek(SeekFrom::End(0)));
+                observation.check_size(named("lseek", size)?)
             }
         }
     }
@@ -246,7 +251,7 @@ impl Actor {
         stat: impl FnOnce() -> io::Result<fs::Metadata>,
     ) -> Result<usize, Error> {
         let observation = self.oracle.observe(call);
-        let found = named(call, stat())?;
+        let found = named(call, self.races.watch(Operation::Query, stat))?;
         if found.nlink() < links_min {
             return Err(Error::Links { call, found: found.nlink() });
         }
@@ -260,28 +265,37 @@ impl Actor {
         }
         // stat(2) shows the daemon's reply, whereas this call shows the mode that the kernel enforces.
         let observation = self.oracle.observe("access");
-        let mode = match access(&self.path, rustix::fs::Access::EXEC_OK) {
-            Ok(()) => 0o100,
-            Err(Errno::ACCESS) => 0,
-            failure => return named("access", failure),
-        };
+        let mode =
+            match self.races.watch(Operation::Query, || access(&self.path, rustix::fs::Access::EXEC_OK)) {
+                Ok(()) => 0o100,
+                Err(Errno::ACCESS) => 0,
+                failure => return named("access", failure),
+            };
         observation.check_mode(mode, 0o100)
     }
 
     fn touch(&mut self) -> Result<(), Error> {
-        match self.pick(0..4) {
-            0 => self.oracle.chmod(|mode| fs::set_permissions(&self.path, Permissions::from_mode(mode))),
-            1 => self.oracle.chmod(|mode| self.file.set_permissions(Permissions::from_mode(mode))),
-            _ => named("futimens", self.file.set_modified(SystemTime::now())),
+        let choice = self.pick(0..4);
+        let set_mode = |mode| match choice {
+            0 => fs::set_permissions(&self.path, Permissions::from_mode(mode)),
+            _ => self.file.set_permissions(Permissions::from_mode(mode)),
+        };
+        if choice < 2 {
+            self.oracle.chmod(|mode| self.races.watch(Operation::Setattr, || set_mode(mode)))
+        } else {
+            named(
+                "futimens",
+                self.races.watch(Operation::Setattr, || self.file.set_modified(SystemTime::now())),
+            )
         }
     }
 
     fn link(&mut self) -> Result<(), Error> {
         let link = self.path.with_extension(std::process::id().to_string());
-        named("link", fs::hard_link(&self.path, &link))?;
+        named("link", self.races.watch(Operation::Link, || fs::hard_link(&self.path, &link)))?;
         if self.rng.one_in(4) {
             self.stat("stat of a new link", 2, || fs::metadata(&link))?;
         }
-        named("unlink", fs::remove_file(&link))
+        named("unlink", self.races.watch(Operation::Link, || fs::remove_file(&link)))
     }
 }

@@ -54,6 +54,21 @@ fn random_steps_and_hammers_pass_on_one_machine() {
 #[test]
 fn medley_passes_on_one_machine() {
     let dir = TestDir::new("medley");
-    let output = dir.run(env!("CARGO_BIN_EXE_medley"), &["--seconds", "3", "--round-ms", "300"]);
+    // Calls on a tmpfs are too short to overlap often, least of all on a busy machine.
+    let output =
+        dir.run(env!("CARGO_BIN_EXE_medley"), &["--seconds", "3", "--round-ms", "300", "--races", "0"]);
     assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+fn medley_and_fsxr_fail_if_they_have_not_reached_what_they_are_for() {
+    let dir = TestDir::new("unreached");
+    for (program, arguments) in [
+        (env!("CARGO_BIN_EXE_medley"), &["--seconds=0", "--extension-s=0", "--round-ms=1"][..]),
+        (env!("CARGO_BIN_EXE_fsxr"), &["--ops=5"]),
+    ] {
+        let output = dir.run(program, arguments);
+        assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+        assert!(text(&output).contains("FAILED to reach"), "{}", text(&output));
+    }
 }
