@@ -19,7 +19,8 @@ const SHARE_OF_MANY_PERCENT_MIN: u64 = 25;
 const SHARE_DISTURBED_PERCENT_MIN: u64 = 5;
 const VICTIM_LIFE_NS_MAX: u64 = 60_000_000;
 const FAIR_WITHIN_ROUNDS: u32 = 4;
-/// How many rounds a case may take to reach what it is for. One is enough unless processes wait long for a CPU.
+/// How many rounds a case may take to reach what it is for. One is enough unless processes wait long for a
+/// CPU.
 const ROUNDS_MAX: u32 = 20;
 
 #[derive(Clone, Debug)]
@@ -53,8 +54,8 @@ pub enum HammerError {
     Leak { node: usize, detail: &'static str, left: u64 },
 }
 
-/// Runs rounds, which get their number from 0, until one has a result. `goal` says what such a round has done.
-/// An error ends the case at once.
+/// Runs rounds, which get their number from 0, until one has a result. `goal` says what such a round has
+/// done. An error ends the case at once.
 pub(super) fn until_reached<T>(
     goal: &'static str,
     mut round: impl FnMut(u32) -> Result<Option<T>, HammerError>,

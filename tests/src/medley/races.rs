@@ -23,8 +23,8 @@ pub(super) enum Operation {
 
 const OPERATIONS: usize = Operation::Link as usize + 1;
 
-/// An operation was running when one of another process returned, so its reply may have been outdated before the
-/// kernel applied it.
+/// An operation was running when one of another process returned, so its reply may have been outdated before
+/// the kernel applied it.
 #[derive(Clone, Copy, Debug)]
 pub struct Race {
     running: Operation,
@@ -75,8 +75,8 @@ impl fmt::Display for RaceCounts {
     }
 }
 
-/// Local memory that all workers of a round share. It has a counter of returns for each operation, followed by a
-/// counter for each race.
+/// Local memory that all workers of a round share. It has a counter of returns for each operation, followed
+/// by a counter for each race.
 pub(super) struct RaceDetector(Mapped);
 
 impl RaceDetector {

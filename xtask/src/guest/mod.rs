@@ -87,7 +87,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     fs::create_dir_all(&out).context(|| format!("create {}", out.display()))?;
     let session = || session::run(&image, options, &out, Duration::from_secs(options.timeout));
     match session() {
-        // An emulated kernel can crash while it boots. That says nothing about the command, which has not run.
+        // An emulated kernel can crash while it boots. That says nothing about the command, which has not
+        // run.
         Err(Error::GuestDiedEarly(error)) => {
             eprintln!("{}\nguest: it died before its command; starting it once more", error.describe());
             session()

@@ -4,8 +4,8 @@
 pub(super) enum Framework {
     /// A test is called `BINARY MODULE::FUNCTION`.
     Nextest,
-    /// A test is called `PACKAGE.CLASS#METHOD`, and includes all its parameters. It is only `PACKAGE.CLASS` if
-    /// the class has failed outside its tests.
+    /// A test is called `PACKAGE.CLASS#METHOD`, and includes all its parameters. It is only `PACKAGE.CLASS`
+    /// if the class has failed outside its tests.
     Junit,
     /// A test is called `FILE::FUNCTION`, or `FILE::FUNCTION[PARAMETERS]`.
     Pytest,

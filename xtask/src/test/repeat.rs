@@ -53,8 +53,8 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    /// Repeats a test. `attempt` must end within the time that it gets. A repeat does not start if the previous
-    /// one would not fit into the remaining time; `expected` stands in for that at first.
+    /// Repeats a test. `attempt` must end within the time that it gets. A repeat does not start if the
+    /// previous one would not fit into the remaining time; `expected` stands in for that at first.
     pub(super) fn measure(
         budget: &Budget,
         mut expected: Duration,

@@ -138,7 +138,8 @@ impl Runner {
         self.record(Tally::failure(format!("{}: {report}", self.name)));
     }
 
-    /// Runs a tool that only reads sources, as a single test. It is not repeated, because it would say the same.
+    /// Runs a tool that only reads sources, as a single test. It is not repeated, because it would say the
+    /// same.
     pub(super) fn lint(&self, command: &Command) -> Result<(), Error> {
         let exit = self.run(command, None, |line| self.print(line))?;
         self.record(if exit.has_succeeded { Tally::success() } else { Tally::failure(exit.report) });
@@ -185,8 +186,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the tests of a framework, and repeats those that fail or have changed. `only` prepares the command
-    /// for one of them.
+    /// Runs the tests of a framework, and repeats those that fail or have changed. `only` prepares the
+    /// command for one of them.
     pub(super) fn count_each(
         &self,
         framework: Framework,

@@ -53,7 +53,8 @@ impl FromStr for Shard {
     }
 }
 
-/// Runs all the suites, and returns their outcomes sorted by name. They repeat the `changed_tests` under load.
+/// Runs all the suites, and returns their outcomes sorted by name. They repeat the `changed_tests` under
+/// load.
 pub(super) fn run<'a>(
     mut pending: Vec<&'a Suite>,
     scale: Scale,

@@ -1,9 +1,9 @@
 //! Decides whether a changed file can affect a suite.
 //!
 //! Nearly every suite runs the daemon, so by default every file affects every suite. The exceptions are the
-//! documents, and the *parts* of the tree that only some suites use. What is missing from the tables here thus
-//! makes more suites run: a file outside all parts affects every suite, and a suite that is not listed uses
-//! every part.
+//! documents, and the *parts* of the tree that only some suites use. What is missing from the tables here
+//! thus makes more suites run: a file outside all parts affects every suite, and a suite that is not listed
+//! uses every part.
 
 use std::collections::BTreeSet;
 use std::path::Path;
