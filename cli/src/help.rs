@@ -122,7 +122,7 @@ Mount options (-o):
   rollback=KIND         what replicated files created through this mount return to after a crash:
                         pages (default), a mixture of synced and later pages, or consistent, a
                         state that existed; unless their directory sets user.scifs.rollback
-  cache=off             keep the kernel from caching names and attributes
+  cache=off             keep the node from caching names and attributes
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions

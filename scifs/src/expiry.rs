@@ -17,7 +17,6 @@ pub(crate) static EARLIER_REQUESTS: Wait = Wait::new("earlier_requests");
 pub(crate) static REMAP: Wait = Wait::new("remap");
 pub(crate) static LAYOUT: Wait = Wait::new("layout");
 pub(crate) static MEMORY: Wait = Wait::new("memory");
-pub(crate) static GATE: Wait = Wait::new("gate");
 pub(crate) static INODE: Wait = Wait::new("inode");
 pub(crate) static CORRECTION: Wait = Wait::new("correction");
 pub(crate) static TRUNCATION: Wait = Wait::new("truncation");
@@ -35,7 +34,7 @@ impl Wait {
 
 pub(crate) fn register_metrics(registry: &Registry) {
     let help = "Waits that ran out. The page Limits of the manual says what follows for each.";
-    let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &GATE, &INODE];
+    let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &INODE];
     let assumptions = [&CORRECTION, &TRUNCATION, &MOUNT_POINT];
     for wait in errors.into_iter().chain(assumptions) {
         registry.register_counter("scifs_waits_expired_total", help, &[("wait", wait.label)], &wait.expiries);

@@ -74,7 +74,7 @@ pub struct Options {
     pub rollback: Rollback,
     /// The obsolete option `inotify=` was given, which only causes a warning.
     pub wants_inotify: bool,
-    /// Whether the kernel may cache names and attributes.
+    /// Whether the node may cache names and attributes.
     pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,

@@ -63,7 +63,7 @@ pub struct FuseStatus {
     pub cache_leases: u64,
 }
 
-/// Whether the kernel may cache. The names appear in `scifs status --json`.
+/// Whether the node caches names and attributes. The names appear in `scifs status --json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheStatus {

@@ -20,13 +20,14 @@ use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
 use scifs_control::options::FastPathUsers;
 
 use super::convert::{self, inode_of};
-use super::inodes::Belief;
+use super::inodes::{self, Belief};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
 use super::ops::{
     attr, control, dir, fill, io, ioctl, lock, lookup, messages, open, own, setgid, sparse, xattr,
 };
+use super::processes;
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::WriteRequest;
@@ -34,7 +35,6 @@ use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::watch::Viewer;
 use super::workarounds::{OwnMount, WritebackBarrier, device_of};
-use super::{cache, processes};
 use crate::failpoint::{self, Step};
 use crate::namespace::{AttrChanges, NewInode};
 use crate::services::Services;
@@ -67,33 +67,29 @@ impl SciFs {
     fn begin_unrecorded<R>(&self, kind: &'static str, req: &Request, reply: R) -> Reply<R> {
         // `fuser` has no hook that runs when a worker starts.
         mark_fuse_worker();
-        self.state.cache.on_request(request_of(req));
         self.metrics.track(kind, request_of(req), reply)
     }
 
-    /// Starts handling a request that changes one name, or moves each to the next.
+    /// Starts handling a request that changes names, and so holds the locks of their `directories`.
     fn begin_naming<R>(
         &self,
         kind: &'static str,
         req: &Request,
-        names: &[(INodeNo, &OsStr)],
+        directories: &[INodeNo],
         reply: R,
     ) -> Reply<R> {
         let reply = self.begin(kind, req, reply);
-        let request = reply.request();
-        for (directory, _) in names {
+        for directory in directories {
             self.state.inodes.table.on_use(*directory, Belief::on_locked);
         }
-        let cache = Arc::clone(&self.state.cache);
-        cache.begin_change(request, names);
-        reply.on_result(move |has_succeeded| cache.end_change(request, has_succeeded))
+        reply
     }
 
     /// Records a request that holds the lock of an inode, and whose reply overwrites its attributes.
     fn begin_forced<R>(&self, node: INodeNo, reply: Reply<R>) -> Reply<R> {
         let table = Arc::clone(&self.state.inodes.table);
         table.on_use(node, Belief::begin_change);
-        reply.on_result(move |_| _ = table.on_use(node, Belief::end_change))
+        reply.before_sending(move || _ = table.on_use(node, Belief::end_change))
     }
 
     /// Returns whether the daemon itself has made a request.
@@ -182,8 +178,8 @@ impl SciFs {
     }
 }
 
-fn request_of(req: &Request) -> cache::Request {
-    cache::Request { thread: req.pid(), id: req.request_id().0 }
+fn request_of(req: &Request) -> inodes::Request {
+    inodes::Request { thread: req.pid(), id: req.request_id().0 }
 }
 
 fn uid_of(req: &Request) -> u32 {
@@ -260,7 +256,7 @@ impl Filesystem for SciFs {
         if self.is_own(req) {
             return own::lookup(&self.state, parent, name, reply);
         }
-        lookup::lookup(&self.state, cache::Name { parent: parent.0, text: name.as_bytes().into() }, reply);
+        lookup::lookup(&self.state, Entry::new(parent, name), reply);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -366,7 +362,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.begin_naming("mknod", req, &[(parent, name)], reply);
+        let reply = self.begin_naming("mknod", req, &[parent], reply);
         match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
             Ok(kind) => self.create_inode(req, Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
@@ -383,7 +379,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.begin_naming("mkdir", req, &[(parent, name)], reply);
+        let reply = self.begin_naming("mkdir", req, &[parent], reply);
         self.create_inode(req, Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
     }
 
@@ -403,19 +399,19 @@ impl Filesystem for SciFs {
             kind,
             0o777,
             owner,
-            self.begin_naming("symlink", req, &[(parent, name)], reply),
+            self.begin_naming("symlink", req, &[parent], reply),
         );
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        let reply = self.begin_forced(ino, self.begin_naming("link", req, &[(parent, name)], reply));
+        let reply = self.begin_forced(ino, self.begin_naming("link", req, &[parent], reply));
         let request = reply.request();
         self.change(req, reply, move |state, services| dir::link(state, services, request, ino, entry));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.begin_naming("unlink", req, &[(parent, name)], reply);
+        let reply = self.begin_naming("unlink", req, &[parent], reply);
         let entry = Entry::new(parent, name);
         let request = reply.request();
         self.change(req, reply, move |state, services| {
@@ -425,7 +421,7 @@ impl Filesystem for SciFs {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.begin_naming("rmdir", req, &[(parent, name)], reply);
+        let reply = self.begin_naming("rmdir", req, &[parent], reply);
         let entry = Entry::new(parent, name);
         self.change(req, reply, |_, services| dir::rmdir(services, entry));
     }
@@ -442,11 +438,7 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let kind = if flags.is_empty() { "rename" } else { "rename2" };
-        let mut names = vec![(parent, name), (new_parent, new_name)];
-        if flags == RenameFlags::RENAME_EXCHANGE {
-            names.push((parent, name));
-        }
-        let reply = self.begin_naming(kind, req, &names, reply);
+        let reply = self.begin_naming(kind, req, &[parent, new_parent], reply);
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);
         self.state
@@ -498,7 +490,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = self.begin_naming("create", req, &[(parent, name)], reply);
+        let reply = self.begin_naming("create", req, &[parent], reply);
         let request = OpenRequest { flags, thread: req.pid() };
         let entry = Entry::new(parent, name);
         self.state.admit_change(req.pid(), reply, move |state, reply| {

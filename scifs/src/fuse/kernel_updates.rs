@@ -71,7 +71,7 @@ impl KernelUpdates {
         let cache = Arc::clone(&self.state.page_cache);
         let invalidate = move || cache.invalidate_entry(parent, OsStr::from_bytes(&name));
         if let Err(error) = self.dentry_invalidations.execute(parent, invalidate) {
-            // The rename has recalled the dentry, so the old name does not resolve either way.
+            // The dentry has no timeout, so the old name does not resolve either way.
             tracing::warn!(
                 %error,
                 parent,

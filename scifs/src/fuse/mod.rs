@@ -1,8 +1,8 @@
 //! The FUSE file system: serves the kernel's requests with the services of a node that has a mount.
 //!
-//! The page cache backs only mappings; read(2) and write(2) use direct I/O. The kernel caches names and
-//! attributes while this node has leases on them. FUSE workers never wait for another node: a handler either
-//! passes its reply to a completion callback or continues on a thread pool.
+//! The page cache backs only mappings; read(2) and write(2) use direct I/O. The node answers for names
+//! and attributes itself while it has leases on them. FUSE workers never wait for another node: a handler
+//! either passes its reply to a completion callback or continues on a thread pool.
 //!
 //! Each module depends only on those listed after it:
 //!
@@ -14,7 +14,7 @@
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
 //! - [`inodes`]: what the kernel believes about the size and the permissions of each inode.
-//! - [`cache`]: keeps the names and attributes in the kernel coherent.
+//! - [`cache`]: leases names and attributes, and keeps the attributes in the kernel coherent.
 //! - `watch`: reports changes of the namespace to the processes that have asked for them.
 //! - `processes`: the credentials, the ancestors and the descriptors of a process.
 //! - `workarounds`: code that compensates for limitations of the kernel or of `fuser`.

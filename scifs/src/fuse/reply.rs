@@ -16,11 +16,11 @@ use scios::Nanos;
 use scios::metrics::{Histogram, Registry};
 use smallvec::SmallVec;
 
-use super::cache::Request;
+use super::inodes::Request;
 use super::transfers::Permit;
 use crate::pager::FencingToken;
 
-/// The kernel must not cache names or attributes without a lease, because another node may change them.
+/// The kernel never caches names, and caches attributes only from a GETATTR. See `cache/PROTOCOL.md`.
 const TTL: Duration = Duration::ZERO;
 
 /// Inode numbers are never reused.
@@ -99,21 +99,15 @@ impl Drop for CountedRequest {
     }
 }
 
-/// Tells each listener once whether a request has succeeded. Dropping this reports a failure.
+/// Calls its listeners when it is dropped.
 #[derive(Default)]
-struct Listeners(Vec<Box<dyn FnOnce(bool) + Send>>);
-
-impl Listeners {
-    fn report(&mut self, has_succeeded: bool) {
-        for listener in self.0.drain(..) {
-            listener(has_succeeded);
-        }
-    }
-}
+struct Listeners(Vec<Box<dyn FnOnce() + Send>>);
 
 impl Drop for Listeners {
     fn drop(&mut self) {
-        self.report(false);
+        for listener in self.0.drain(..) {
+            listener();
+        }
     }
 }
 
@@ -160,8 +154,8 @@ impl<R> Reply<R> {
         self
     }
 
-    /// Tells `listener` whether the request has succeeded, just before the kernel gets the reply.
-    pub(super) fn on_result(mut self, listener: impl FnOnce(bool) + Send + 'static) -> Self {
+    /// Calls `listener` just before the kernel gets the reply.
+    pub(super) fn before_sending(mut self, listener: impl FnOnce() + Send + 'static) -> Self {
         self.listeners.0.push(Box::new(listener));
         self
     }
@@ -191,15 +185,14 @@ impl<R> Reply<R> {
     /// include a system call as soon as it has returned.
     pub(super) fn finish(mut self) -> R {
         self.timer.replied = true;
-        self.listeners.report(true);
+        drop(self.listeners);
         self.raw
     }
 
-    pub(super) fn error(mut self, errno: Errno)
+    pub(super) fn error(self, errno: Errno)
     where
         R: SendError,
     {
-        self.listeners.report(false);
         self.finish().send_error(fuser::Errno::from_i32(errno.raw_os_error()));
     }
 

@@ -12,7 +12,6 @@ use scifs_control::reports::status::FuseStatus;
 use scios::metrics::Registry;
 use scios::node::IncarnationContext;
 
-use super::cache::Name;
 use super::filesystem::SciFs;
 use super::kernel_updates::KernelUpdates;
 use super::mount::{KernelMountOptions, MountError};
@@ -22,7 +21,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Attr, Change, ChangeKind, Inode, LeaseHolder, Resizer};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder, Resizer};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
@@ -55,6 +54,7 @@ impl FuseService {
         let transfers = Transfers::start(registry)
             .map_err(|source| MountError::System { operation: "start the transfer threads", source })?;
         self.state.watches.register_metrics(registry);
+        self.state.cache.register_metrics(registry);
         let filesystem = SciFs {
             transfers,
             state: Arc::clone(&self.state),
@@ -72,20 +72,6 @@ impl FuseService {
             tracing::warn!(%error, "the daemon cannot enter its mount point; make it accessible to its user");
         }
         Ok(session)
-    }
-
-    /// Records the names that inodes have lost in a rename.
-    fn note_moves(&self, change: &Change) {
-        let moved = match change.kind {
-            ChangeKind::Renamed { .. } => 1,
-            ChangeKind::Exchanged { .. } => 2,
-            _ => 0,
-        };
-        for path in change.paths().take(moved) {
-            let Some(parent) = path.parent() else { continue };
-            let name = Name { parent: parent.inode, text: Arc::clone(&path.last.name) };
-            self.state.inodes.table.with(INodeNo(path.last.inode), |record| record.on_moved_from(&name));
-        }
     }
 
     /// Returns what the mount guard needs for a [`Purger`](super::cache::Purger), once there is a mount.
@@ -126,10 +112,9 @@ impl Frontend for FuseService {
     fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
-        for change in changes {
-            self.note_moves(&change);
-            if origin == ChangeOrigin::Remote {
-                self.state.cache.on_remote_change(&change);
+        if origin == ChangeOrigin::Remote {
+            for change in &changes {
+                self.state.cache.on_remote_change(change);
             }
         }
     }

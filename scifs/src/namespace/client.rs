@@ -110,21 +110,10 @@ impl NamespaceClient {
     /// Commits a command, recalling size delegations and cache leases as needed. Blocks until the local
     /// replica has applied it.
     pub fn run(&self, command: &Command) -> Result<Applied, NamespaceError> {
-        self.run_keeping(command, |fact| matches!(fact, Fact::Attributes(_)))
-    }
-
-    /// Works like [`Self::run`] for a request of the local kernel, which updates its own cache of names.
-    pub fn run_for_kernel(&self, command: &Command) -> Result<Applied, NamespaceError> {
-        self.run_keeping(command, |_| true)
-    }
-
-    /// Commits a command. This node keeps those of its leases that `may_keep` accepts, and returns the others
-    /// that are in the way.
-    fn run_keeping(&self, command: &Command, may_keep: fn(&Fact) -> bool) -> Result<Applied, NamespaceError> {
         command.check()?;
         let started = Instant::now();
         loop {
-            match self.run_past_leases(command, may_keep, started) {
+            match self.run_past_leases(command, started) {
                 result if started.elapsed() >= self.timeout => return result,
                 Err(NamespaceError::Fs(FsError::SizeDelegated { holder, inode })) => {
                     self.recall_delegation(holder, inode)?;
@@ -136,16 +125,11 @@ impl NamespaceClient {
         }
     }
 
-    fn run_past_leases(
-        &self,
-        command: &Command,
-        may_keep: fn(&Fact) -> bool,
-        started: Instant,
-    ) -> Result<Applied, NamespaceError> {
+    fn run_past_leases(&self, command: &Command, started: Instant) -> Result<Applied, NamespaceError> {
         let mut leases = self.read(|namespace| namespace.leases_against(command, &OwnLeases::default()));
         if let Some(member) = self.member()
             && let Some(facts) = leases.remove(&member)
-            && let own = (OwnLeases { member, facts: facts.into_iter().filter(may_keep).collect() })
+            && let own = (OwnLeases { member, facts })
             && let Some(exempt) = command.despite(&own)
             && let Some(holder) = self.shared.observer.lease_holder()
         {

@@ -126,6 +126,7 @@ impl Namespace {
                 [self.facts_of_entry(parent, name), self.facts_of_entry(new_parent, new_name)].concat()
             }
             // For chmod(2) and in sticky directories, the kernel trusts the owner that its last lookup found.
+            // The lookup of a directory needs only the lease on its names.
             Command::SetAttr { inode, changes, .. } if changes.uid.is_some() || changes.gid.is_some() => {
                 vec![Fact::Attributes(inode), Fact::Names(inode)]
             }

@@ -40,7 +40,7 @@ impl Metadata {
 
     fn run(&self, command: &Command) -> Result<Applied, Errno> {
         self.admit(command)?;
-        self.namespace.run_for_kernel(command).map_err(namespace_errno)
+        self.namespace.run(command).map_err(namespace_errno)
     }
 
     /// Fails with ENOSPC if the command enlarges the namespace and some member cannot store that. While this

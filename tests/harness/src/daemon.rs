@@ -123,9 +123,18 @@ impl Daemon {
         or_panic(self.try_status())
     }
 
-    /// Counts the FUSE requests of the kinds that the kernel's caches can save.
+    /// Counts the requests for names, attributes and listings that no cache lease has covered.
     #[track_caller]
     pub fn cache_misses(&self) -> u64 {
+        let status = self.status();
+        let families = status["metrics"]["families"].as_array().unwrap();
+        let family = families.iter().find(|family| family["name"] == "scifs_cache_misses_total").unwrap();
+        family["series"][0]["value"].as_u64().unwrap()
+    }
+
+    /// Counts the LOOKUP and GETATTR requests of the kernel.
+    #[track_caller]
+    pub fn metadata_requests(&self) -> u64 {
         let status = self.status();
         let families = status["metrics"]["families"].as_array().unwrap();
         // The family appears with the first request.

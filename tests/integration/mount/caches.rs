@@ -1,4 +1,4 @@
-//! The kernel's caches of names and attributes, and the attributes that the creator of a file defers.
+//! The cache of names and attributes, and the attributes that the creator of a file defers.
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, ch
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::Errno;
@@ -23,7 +23,7 @@ pub(super) const NOBODY: u32 = 65_534;
 const EACCES: Reply = Reply::Errno(13);
 const REPETITIONS: u64 = 20;
 
-/// Repeats an access, and counts the requests that reach the daemon meanwhile.
+/// Repeats an access, and counts the requests that no lease covers meanwhile.
 fn count_misses<T>(cluster: &Cluster, node: usize, mut access: impl FnMut() -> T) -> u64 {
     let before = cluster.nodes()[node].cache_misses();
     for _ in 0..REPETITIONS {
@@ -32,10 +32,10 @@ fn count_misses<T>(cluster: &Cluster, node: usize, mut access: impl FnMut() -> T
     cluster.nodes()[node].cache_misses() - before
 }
 
-/// Repeats an access until the kernel answers it without the daemon.
+/// Repeats an access until leases cover it. The kernel then has its attributes too.
 #[track_caller]
 fn warm<T>(cluster: &Cluster, node: usize, mut access: impl FnMut() -> T) {
-    wait_for("the kernel to cache", || (count_misses(cluster, node, &mut access) == 0).then_some(()));
+    wait_for("the node to cache", || (count_misses(cluster, node, &mut access) == 0).then_some(()));
 }
 
 pub(super) fn leases(cluster: &Cluster, node: usize) -> u64 {
@@ -60,7 +60,7 @@ pub(super) fn open_to_append(path: &Path) -> File {
 }
 
 #[test]
-fn repeated_accesses_reach_the_daemon_only_with_cache_off() {
+fn repeated_accesses_need_the_leader_only_with_cache_off() {
     let mut cluster = Cluster::new(2);
     cluster.set_options("memory=128M,cache=off");
     cluster.add();
@@ -83,11 +83,68 @@ fn repeated_accesses_reach_the_daemon_only_with_cache_off() {
                 assert_eq!(leases(&cluster, node), 0);
             }
         }
+        if setting == "on" {
+            wait_for("the kernel to answer fstat(2) itself", || {
+                let before = cluster.nodes()[node].metadata_requests();
+                file.metadata().unwrap();
+                (cluster.nodes()[node].metadata_requests() == before).then_some(())
+            });
+        }
     }
     // A node without a cache still has to recall the leases of the others.
     warm(&cluster, 1, || cluster.path(1, "file").exists());
     fs::remove_file(cluster.path(2, "file")).unwrap();
     assert!(!cluster.path(1, "file").try_exists().unwrap());
+}
+
+#[test]
+fn directory_that_keeps_changing_is_looked_up_without_the_leader() {
+    let cluster = Cluster::new(2);
+    let spool = cluster.path(0, "spool");
+    fs::create_dir(&spool).unwrap();
+    // O_PATH asks for the name, but not for the attributes.
+    let look_up =
+        || rustix::fs::open(cluster.path(1, "spool"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    let change = || {
+        fs::create_dir(spool.join("job")).unwrap();
+        fs::remove_dir(spool.join("job")).unwrap();
+    };
+    under_load(&[&change], || warm(&cluster, 1, look_up));
+}
+
+/// Each contender has the directory locked in its kernel while it waits for the leases of the other node.
+#[test]
+fn contenders_for_a_cached_name_wait_for_no_timeout() {
+    // An outdated name in the kernel would hold up a call for one or two seconds in most rounds. A busy
+    // machine can do that too, but not again and again.
+    const STALL: Duration = Duration::from_secs(1);
+    const ROUNDS: usize = 12;
+    let cluster = Cluster::new(2);
+    let mut stalled_rounds = 0;
+    for round in 0..ROUNDS {
+        fs::create_dir(cluster.path(0, &round.to_string())).unwrap();
+        let lock_on = |node| cluster.path(node, &format!("{round}/lock"));
+        for node in [0, 1] {
+            warm(&cluster, node, || lock_on(node).exists());
+        }
+        let contend = |node| {
+            let times = (0..20).map(|_| {
+                let started = Instant::now();
+                match fs::create_dir(lock_on(node)) {
+                    Ok(()) => fs::remove_dir(lock_on(node)).unwrap(),
+                    Err(error) => assert_eq!(error.kind(), ErrorKind::AlreadyExists),
+                }
+                started.elapsed()
+            });
+            times.max().unwrap()
+        };
+        let longest = thread::scope(|scope| {
+            let contenders = [0, 1, 0, 1].map(|node| scope.spawn(move || contend(node)));
+            contenders.map(|contender| contender.join().unwrap())
+        });
+        stalled_rounds += usize::from(longest.iter().any(|time| *time >= STALL));
+    }
+    assert!(stalled_rounds <= 1, "{stalled_rounds} of {ROUNDS} rounds have stalled");
 }
 
 #[test]

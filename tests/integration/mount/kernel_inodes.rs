@@ -233,7 +233,7 @@ enum Decoy {
 }
 
 impl Decoy {
-    /// Creates the decoy for `victim`, gives the local kernel the chance to cache it, and returns its path.
+    /// Creates the decoy for `victim`, gives the local node the chance to cache it, and returns its path.
     fn plant(self, pair: &Pair, victim: &File) -> PathBuf {
         let name = format!(".scifs-barrier-{}", victim.metadata().unwrap().ino());
         let control = format!("control{name}");
@@ -244,7 +244,7 @@ impl Decoy {
         }
         let look_up = |name| assert_eq!(pair.local(name).try_exists().unwrap(), self == Self::File);
         // The daemon may refuse to have the decoy cached, so an ordinary name shows when it would be.
-        wait_for("the kernel to cache", || {
+        wait_for("the node to cache", || {
             look_up(&name);
             look_up(&control);
             let before = pair.local.cache_misses();
@@ -278,13 +278,13 @@ fn decoy_file_does_not_keep_the_daemon_busy() {
         let pair = Pair::new(user);
         let file = pair.create("file");
         Decoy::File.plant(&pair, &file);
-        let before = pair.local.cache_misses();
+        let before = pair.local.metadata_requests();
         open_to_append(&pair.remote("file")).set_len(0).unwrap();
         chmod(&pair.remote("file"), 0o604);
         let found = file.metadata().unwrap();
         assert_eq!((found.len(), found.mode() & 0o777), (0, 0o604));
         // A daemon that takes the decoy for the file keeps refreshing it, on a thread that other users need.
-        let requests = pair.local.cache_misses() - before;
+        let requests = pair.local.metadata_requests() - before;
         assert!(requests < 100, "one fstat(2) has caused {requests} requests");
     }
 }

@@ -1,4 +1,4 @@
-//! A node's daemon. It follows `fuse/cache/driver.rs`, and `run_keeping` in `namespace/client.rs`.
+//! A node's daemon. It follows `fuse/cache/driver.rs`, and `run` in `namespace/client.rs`.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeSet;
@@ -6,10 +6,8 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use scifs::fuse::cache::limits::GATE_WAIT_MAX;
-use scifs::fuse::cache::{Dentry, Effect, Engine, Entry, Mutation, Name, Notice, Request};
-use scifs::namespace::{Attr, Command, Fact, FsError, Kind, Namespace, OwnLeases};
-use scifs_control::files::Inode;
+use scifs::fuse::cache::{Engine, Mutation};
+use scifs::namespace::{Attr, Command, Fact, FsError, Namespace, OwnLeases};
 use scios::Nanos;
 
 use super::kernel::Kernel;
@@ -23,10 +21,9 @@ enum Health {
     Rejoining,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Reply {
     pub(super) found: Option<Attr>,
-    pub(super) name_timeout: Duration,
     pub(super) attributes_timeout: Duration,
 }
 
@@ -46,21 +43,13 @@ pub(super) struct Node {
     abandoned: Cell<Option<Command>>,
     /// Every fact that the node has asked for.
     requested: RefCell<BTreeSet<Fact>>,
-    /// The names that inodes have lost in local renames.
-    former_names: RefCell<BTreeSet<(Inode, Name)>>,
     is_committing: Cell<bool>,
-    is_polling: Cell<bool>,
 }
 
 /// The requests of the kernel.
 impl Node {
-    pub(super) async fn query(
-        self: &Rc<Self>,
-        request: Request,
-        question: Question<'_>,
-    ) -> Result<Reply, Failed> {
+    pub(super) async fn query(self: &Rc<Self>, question: Question<'_>) -> Result<Reply, Failed> {
         self.step().await;
-        self.drive(|engine, now| engine.on_request(now, request));
         let found = match self.find(question) {
             Ok(found) => found,
             Err(Failed) => {
@@ -72,37 +61,9 @@ impl Node {
             }
         };
         self.step().await;
-        if let Question::GetAttr(inode) = question
-            && self.drive(|engine, now| engine.has_gate(now, inode))
-        {
-            self.pass_gate(inode).await?;
-        }
+        let attributes_timeout = self.choose_timeout(question, found);
         self.step().await;
-        let reply = self.choose_timeouts(request, question, found);
-        self.step().await;
-        Ok(reply)
-    }
-
-    async fn pass_gate(self: &Rc<Self>, directory: Inode) -> Result<(), Failed> {
-        let index = self.world.last_index();
-        self.world.until(|| self.applied.get() >= index || !self.is_connected()).await;
-        if !self.is_connected() {
-            return Err(Failed);
-        }
-        let is_open = |engine: &mut Engine, now| engine.pass_gate(now, &self.replica(), directory);
-        if !self.drive(is_open) {
-            self.world.count("waits at gates");
-        }
-        self.wait_for_entries(is_open).await
-    }
-
-    async fn wait_for_entries(
-        self: &Rc<Self>,
-        are_gone: impl Fn(&mut Engine, Nanos) -> bool,
-    ) -> Result<(), Failed> {
-        let deadline = self.world.now() + GATE_WAIT_MAX;
-        self.poll_until(|engine, now| are_gone(engine, now) || now >= deadline).await;
-        if self.drive(are_gone) { Ok(()) } else { Err(Failed) }
+        Ok(Reply { found, attributes_timeout })
     }
 
     /// Answers from the local replica if leases cover the question.
@@ -110,91 +71,38 @@ impl Node {
         if self.member_until() <= self.world.now() {
             return Err(Failed);
         }
-        let replica = self.replica();
-        let found = question.answer(&replica)?;
-        let occupant = found.map(|attr| attr.inode);
-        let (name, directory) = match question {
-            Question::Lookup(name) => {
-                (Some(Fact::of_name(name.parent, &name.text, occupant)), Some(name.parent))
-            }
-            Question::GetAttr(inode) => (None, replica.paths().first_entry(inode).map(|(parent, _)| parent)),
-        };
-        let directory = directory.filter(|_| found.is_none_or(|attr| attr.kind != Kind::Directory));
-        let mut is_leased = true;
-        for fact in name.into_iter().chain(occupant.map(Fact::Attributes)) {
-            is_leased &= self.drive(|engine, now| engine.access(now, fact, directory));
-        }
-        if is_leased { Ok(found) } else { Err(Failed) }
-    }
-
-    fn choose_timeouts(
-        self: &Rc<Self>,
-        request: Request,
-        question: Question<'_>,
-        found: Option<Attr>,
-    ) -> Reply {
         let replica = &*self.replica();
-        self.drive(|engine, now| {
-            let timeout = engine.timeout(now, self.member_until());
-            let mut reply = Reply { found, ..Reply::default() };
-            match question {
-                Question::Lookup(name) => {
-                    let has_moved = found
-                        .is_some_and(|attr| self.former_names.borrow().contains(&(attr.inode, name.clone())));
-                    let timeout = if has_moved { Duration::ZERO } else { timeout };
-                    reply.name_timeout =
-                        engine.permit_entry(now, replica, request, name.clone(), found.as_ref(), timeout);
-                }
-                Question::GetAttr(inode) => {
-                    if question.answer(replica) == Ok(found) && engine.permit_attributes(now, replica, inode)
-                    {
-                        reply.attributes_timeout = timeout;
-                    }
-                }
+        match question {
+            Question::Lookup(name) => {
+                let found = self.drive(|engine, now| engine.look_up(now, replica, name.parent, &name.text));
+                let found = found.ok_or(Failed)?.ok();
+                self.world.count(if found.is_some() { "cached names" } else { "cached absences" });
+                Ok(found)
             }
-            reply
-        })
+            Question::GetAttr(inode) => {
+                self.drive(|engine, now| engine.get_attributes(now, replica, inode)).map(Some).ok_or(Failed)
+            }
+        }
     }
 
-    pub(super) async fn change(
-        self: &Rc<Self>,
-        request: Request,
-        names: &[Name],
-        command: &Command,
-    ) -> Outcome {
-        self.step().await;
-        self.drive(|engine, now| engine.on_request(now, request));
-        if !names.is_empty() {
-            let entries = Vec::from_iter(names.iter().map(|name| Entry {
-                name: name.clone(),
-                occupant: self.replica().paths().inode_at(name.parent, &name.text),
-            }));
-            self.trace(format_args!("{request:?} changes {entries:?}"));
-            self.drive(|engine, now| engine.begin_change(now, request, entries));
+    fn choose_timeout(self: &Rc<Self>, question: Question<'_>, found: Option<Attr>) -> Duration {
+        if let Question::GetAttr(inode) = question
+            && question.answer(&self.replica()) == Ok(found)
+            && self.drive(|engine, _| engine.permit_attributes(inode))
+        {
+            return self.engine.borrow().timeout(self.world.now(), self.member_until());
         }
+        Duration::ZERO
+    }
+
+    pub(super) async fn change(self: &Rc<Self>, command: &Command) -> Outcome {
+        self.step().await;
         let member = self.member.get();
         let mut outcome = Some(Err(FsError::Leased));
         while outcome == Some(Err(FsError::Leased)) {
             outcome = self.run_past_leases(member, command).await;
             self.step().await;
         }
-        if let (&Some(Ok(index)), [source, target]) = (&outcome, names) {
-            let moved = self.world.namespace_at(index).paths().inode_at(target.parent, &target.text);
-            let moved = moved.expect("the rename has succeeded");
-            self.former_names.borrow_mut().insert((moved, source.clone()));
-            if self.drive(|engine, now| engine.would_misplace(now, source, moved)) {
-                self.world.count("held renames");
-                self.world.may_time_out.set(true);
-                if self
-                    .wait_for_entries(|engine, now| !engine.would_misplace(now, source, moved))
-                    .await
-                    .is_err()
-                {
-                    outcome = None;
-                }
-            }
-        }
-        self.drive(|engine, now| engine.end_change(now, request, matches!(outcome, Some(Ok(_)))));
         outcome
     }
 
@@ -215,7 +123,7 @@ impl Node {
         }
         self.step().await;
         self.trace(format_args!("suspends {:?}", own.facts));
-        self.drive(|engine, now| engine.suspend(now, &own.facts));
+        self.drive(|engine, _| engine.suspend(&own.facts));
         let outcome = self.run_once(member, command.despite(&own).unwrap_or_else(|| command.clone())).await;
         self.drive(|engine, now| engine.resume(now, &own.facts, outcome.is_some()));
         outcome
@@ -269,9 +177,7 @@ impl Node {
             applied: Cell::default(),
             abandoned: Cell::default(),
             requested: RefCell::default(),
-            former_names: RefCell::default(),
             is_committing: Cell::default(),
-            is_polling: Cell::default(),
         });
         node.engine.borrow_mut().mutation = mutation;
         node.join();
@@ -283,50 +189,15 @@ impl Node {
     fn drive<T>(self: &Rc<Self>, input: impl FnOnce(&mut Engine, Nanos) -> T) -> T {
         let mut engine = self.engine.borrow_mut();
         let result = input(&mut engine, self.world.now());
-        for effect in engine.take_effects() {
-            self.trace(format_args!("{effect:?}"));
-            match effect {
-                Effect::DropAttributes(inode) => self.kernel.borrow_mut().drop_attributes(inode),
-                Effect::Notify(dentry, notice) => self.world.spawn(Rc::clone(self).notify(dentry, notice)),
-            }
+        for inode in engine.take_invalidations() {
+            self.trace(format_args!("invalidates inode {inode}"));
+            self.world.count("invalidations");
+            self.kernel.borrow_mut().drop_attributes(inode);
         }
         if engine.has_update() && !self.is_committing.replace(true) {
             self.world.spawn(Rc::clone(self).commit_updates());
         }
-        if engine.is_recalling() && !self.is_polling.replace(true) {
-            self.world.spawn(Rc::clone(self).poll_recalls());
-        }
         result
-    }
-
-    async fn poll_recalls(self: Rc<Self>) {
-        self.poll_until(|engine, _| !engine.is_recalling()).await;
-        self.is_polling.set(false);
-    }
-
-    async fn poll_until(self: &Rc<Self>, condition: impl Fn(&mut Engine, Nanos) -> bool) {
-        let poll = |engine: &mut Engine, now| {
-            for request in engine.unapplied() {
-                if self.kernel.borrow().exited.contains(&request.thread) {
-                    engine.on_exit(now, request);
-                }
-            }
-            engine.poll(now);
-            condition(engine, now)
-        };
-        self.world.until(|| self.health.get() != Health::Paused && self.drive(poll)).await;
-    }
-
-    async fn notify(self: Rc<Self>, dentry: Dentry, notice: Notice) {
-        self.step().await;
-        if notice == Notice::Invalidate && !self.kernel.borrow().is_unlocked(dentry.entry.name.parent) {
-            self.world.may_time_out.set(true);
-        }
-        self.world.until(|| self.kernel.borrow_mut().try_notify(&dentry.entry.name, notice)).await;
-        self.trace(format_args!("has sent {notice:?} for {dentry:?}"));
-        self.world.count(if notice == Notice::Invalidate { "invalidations" } else { "expiries" });
-        self.step().await;
-        self.drive(|engine, now| engine.on_notified(now, &dentry, Some(notice)));
     }
 
     async fn commit_updates(self: Rc<Self>) {

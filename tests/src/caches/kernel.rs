@@ -1,28 +1,19 @@
 //! A model of Linux's `fs/namei.c` and `fs/fuse/dir.c`, and the programs that call it.
 //!
-//! Linux also forgets entries after some errors, and timestamps after local changes. The protocol must not
-//! depend on that, so the model keeps them.
+//! Names have no timeout, so each use of one is a LOOKUP. Linux also forgets timestamps after local changes.
+//! The protocol must not depend on that, so the model keeps them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use scifs::fuse::cache::limits::TIMEOUT_MAX;
-use scifs::fuse::cache::{Name, Notice, Request};
 use scifs::namespace::{Attr, AttrChanges, Command, Namespace, NewInode, RenameMode, Special, Time};
 use scifs_control::files::Inode;
 use scios::Nanos;
 
 use super::daemon::{Node, Reply};
-use super::{DIRECTORIES, Failed, Question, World, create, subdirectory};
-
-#[derive(Clone, Copy)]
-struct Dentry {
-    /// A revalidation holds no lock, so a rename can move its dentry before the reply is applied.
-    id: u32,
-    occupant: Option<Inode>,
-    until: Nanos,
-}
+use super::{DIRECTORIES, Failed, Name, Question, World, create, subdirectory};
 
 #[derive(Clone, Copy)]
 struct Attributes {
@@ -33,15 +24,12 @@ struct Attributes {
 
 #[derive(Default)]
 pub(super) struct Kernel {
-    dentries: BTreeMap<Name, Dentry>,
     inodes: BTreeMap<Inode, Attributes>,
     attr_version: u64,
     /// The inodes that are locked exclusively.
     locked: BTreeSet<Inode>,
     /// The names in `lookup_slow`, each of which holds a shared lock on its directory.
     in_lookup: BTreeSet<Name>,
-    /// The threads that have exited. The others stay idle after their last call.
-    pub(super) exited: BTreeSet<u32>,
 }
 
 impl Kernel {
@@ -63,19 +51,7 @@ impl Kernel {
         }
     }
 
-    pub(super) fn try_notify(&mut self, name: &Name, notice: Notice) -> bool {
-        if !self.is_unlocked(name.parent) {
-            return false;
-        }
-        if notice == Notice::Invalidate {
-            self.dentries.remove(name);
-        } else if let Some(dentry) = self.dentries.get_mut(name) {
-            dentry.until = Nanos::ZERO;
-        }
-        true
-    }
-
-    pub(super) fn is_unlocked(&self, inode: Inode) -> bool {
+    fn is_unlocked(&self, inode: Inode) -> bool {
         !self.locked.contains(&inode) && self.in_lookup.iter().all(|name| name.parent != inode)
     }
 
@@ -101,20 +77,16 @@ impl Program {
 
     async fn run(self, node: Rc<Node>) {
         let world = &*node.world;
-        // A thread in another PID namespace can keep a gate closed, so it counts as a fault.
-        let thread = if world.has_faults && world.percent(5) { 0 } else { world.next_id() };
+        let thread = world.next_id();
         for _ in 0..self.calls {
             world.sleep(world.up_to(self.pause_max)).await;
             let started = world.now();
             let call = Call { world, node: &node, thread, first_index: world.last_index() };
             let _ = if self.is_changing { call.change().await } else { call.stat().await };
             let time = world.now().since(started);
-            if !world.has_faults && !world.may_time_out.get() && time > TIMEOUT_MAX / 4 {
+            if !world.has_faults && time > TIMEOUT_MAX / 4 {
                 world.fail(format!("a call of thread {thread} took {time:?} without any fault"));
             }
-        }
-        if world.percent(50) {
-            node.kernel.borrow_mut().exited.insert(thread);
         }
     }
 }
@@ -131,8 +103,8 @@ struct Call<'a> {
 impl Call<'_> {
     async fn stat(&self) -> Result<(), Failed> {
         if self.world.percent(20) {
-            // A LOOKUP of the directory, as in `mkdir -p`, gets its attributes without passing its gate.
-            self.ask(Question::Lookup(&subdirectory())).await?;
+            // The reply to this LOOKUP may have outdated attributes, which no later call may see.
+            self.look_up(&subdirectory()).await?;
         }
         let inode = self.walk(&self.random_name()).await?.ok_or(Failed)?;
         self.get_attributes(inode).await
@@ -140,7 +112,7 @@ impl Call<'_> {
 
     async fn change(&self) -> Result<(), Failed> {
         let (from, to) = (self.random_name(), self.random_name());
-        let (parent, name) = (from.parent, from.text.to_vec());
+        let (parent, name) = (from.parent, from.text.clone());
         // Distinct timestamps make every outdated attribute recognizable.
         let now = Time { seconds: self.world.next_id().into(), nanos: 0 };
         let choice = self.world.random.borrow_mut().below(7);
@@ -148,7 +120,7 @@ impl Call<'_> {
             0..2 => (create(&from, NewInode::Special { kind: Special::Fifo, device: 0 }, now), vec![from]),
             2 => (Command::Unlink { parent, name, now }, vec![from]),
             3..6 if from != to => {
-                let (new_parent, new_name, mode) = (to.parent, to.text.to_vec(), RenameMode::Replace);
+                let (new_parent, new_name, mode) = (to.parent, to.text.clone(), RenameMode::Replace);
                 (Command::Rename { parent, name, new_parent, new_name, mode, now }, vec![from, to])
             }
             _ => return self.chmod(self.walk(&from).await?.unwrap_or(parent), now).await,
@@ -162,7 +134,7 @@ impl Call<'_> {
 
     async fn chmod(&self, inode: Inode, now: Time) -> Result<(), Failed> {
         let changes = AttrChanges { mode: Some(self.world.pick(&[0o700, 0o755])), ..AttrChanges::default() };
-        self.with_locks([inode].into(), self.send(&[], &Command::SetAttr { inode, changes, now })).await?;
+        self.with_locks([inode].into(), self.send(&Command::SetAttr { inode, changes, now })).await?;
         // The attributes in the reply have no timeout.
         self.node.kernel.borrow_mut().drop_attributes(inode);
         Ok(())
@@ -172,33 +144,19 @@ impl Call<'_> {
         let is_create = matches!(command, Command::Create { .. });
         let mut occupants = BTreeSet::new();
         for (position, name) in names.iter().enumerate() {
-            // `LOOKUP_EXCL` and `LOOKUP_RENAME_TARGET` ignore the timeout, but a plain `O_CREAT` does not.
-            let is_forced = position == 1 || (is_create && self.world.percent(50));
-            let dentry = match self.revalidate(name, is_forced).await {
-                Some(dentry) => dentry,
-                None => self.look_up(name).await?,
-            };
-            self.check_name(name, dentry);
-            if position == 0 && dentry.occupant.is_some() == is_create {
+            let occupant = self.look_up(name).await?;
+            if position == 0 && occupant.is_some() == is_create {
                 return Err(Failed);
             }
-            occupants.extend(dentry.occupant);
+            occupants.extend(occupant);
         }
         // `may_create` and `may_delete` check the permissions again, now under the lock.
         for name in names {
             self.get_attributes(name.parent).await?;
         }
-        let source = self.node.kernel.borrow().dentries.get(&names[0]).copied();
-        self.with_locks(occupants, self.send(names, command)).await?;
-        // A created entry has no timeout, so it is as good as none.
-        let dentries = &mut self.node.kernel.borrow_mut().dentries;
-        let source = dentries.remove(&names[0]).or(source);
-        if let [_, target] = names {
+        self.with_locks(occupants, self.send(command)).await?;
+        if matches!(command, Command::Rename { .. }) {
             self.world.count("renames");
-            dentries.remove(target);
-            if let Some(dentry) = source {
-                dentries.insert(target.clone(), dentry);
-            }
         }
         Ok(())
     }
@@ -217,54 +175,26 @@ impl Call<'_> {
     async fn walk(&self, name: &Name) -> Result<Option<Inode>, Failed> {
         let kernel = &self.node.kernel;
         self.get_attributes(name.parent).await?;
-        // A gate that closes from here on does not stop this thread.
         self.world.delay().await;
-        let dentry = loop {
-            if let Some(dentry) = self.revalidate(name, false).await {
-                break dentry;
-            }
-            let is_blocked =
-                |kernel: &Kernel| kernel.locked.contains(&name.parent) || kernel.in_lookup.contains(name);
-            self.world.until(|| !is_blocked(&kernel.borrow())).await;
-            if !kernel.borrow().dentries.contains_key(name) {
-                kernel.borrow_mut().in_lookup.insert(name.clone());
-                let result = self.look_up(name).await;
-                kernel.borrow_mut().in_lookup.remove(name);
-                break result?;
-            }
-        };
-        self.check_name(name, dentry);
-        Ok(dentry.occupant)
+        // The kernel revalidates a dentry that it has without any lock.
+        if self.world.percent(50) {
+            return self.look_up(name).await;
+        }
+        let is_blocked =
+            |kernel: &Kernel| kernel.locked.contains(&name.parent) || kernel.in_lookup.contains(name);
+        self.world.until(|| !is_blocked(&kernel.borrow())).await;
+        kernel.borrow_mut().in_lookup.insert(name.clone());
+        let result = self.look_up(name).await;
+        kernel.borrow_mut().in_lookup.remove(name);
+        result
     }
 
-    /// Follows `fuse_dentry_revalidate`, and removes a dentry that is invalid.
-    async fn revalidate(&self, name: &Name, is_forced: bool) -> Option<Dentry> {
-        let dentry = *self.node.kernel.borrow().dentries.get(name)?;
-        if self.world.now() < dentry.until && !is_forced {
-            self.world.count(if dentry.occupant.is_some() { "cached names" } else { "cached absences" });
-            return Some(dentry);
+    async fn look_up(&self, name: &Name) -> Result<Option<Inode>, Failed> {
+        let occupant = self.ask(Question::Lookup(name)).await?.found.map(|attr| attr.inode);
+        if !self.was_true(|namespace| namespace.paths().inode_at(name.parent, &name.text) == occupant) {
+            self.world.fail(format!("thread {} wrongly saw {occupant:?} at {name:?}", self.thread));
         }
-        if dentry.occupant.is_some()
-            && let Ok(reply) = self.ask(Question::Lookup(name)).await
-            && reply.found.map(|attr| attr.inode) == dentry.occupant
-        {
-            let dentries = &mut self.node.kernel.borrow_mut().dentries;
-            if let Some(same) = dentries.values_mut().find(|other| other.id == dentry.id) {
-                same.until = self.world.now() + reply.name_timeout;
-            }
-            return Some(dentry);
-        }
-        self.node.kernel.borrow_mut().dentries.retain(|_, other| other.id != dentry.id);
-        None
-    }
-
-    async fn look_up(&self, name: &Name) -> Result<Dentry, Failed> {
-        let reply = self.ask(Question::Lookup(name)).await?;
-        let occupant = reply.found.map(|attr| attr.inode);
-        let dentry =
-            Dentry { id: self.world.next_id(), occupant, until: self.world.now() + reply.name_timeout };
-        self.node.kernel.borrow_mut().dentries.insert(name.clone(), dentry);
-        Ok(dentry)
+        Ok(occupant)
     }
 
     async fn get_attributes(&self, inode: Inode) -> Result<(), Failed> {
@@ -285,8 +215,8 @@ impl Call<'_> {
 
     async fn ask(&self, question: Question<'_>) -> Result<Reply, Failed> {
         let version = self.node.kernel.borrow().attr_version;
-        let reply = self.request(|request| self.node.query(request, question)).await?;
-        let summary = (reply.found.map(|attr| attr.inode), reply.name_timeout, reply.attributes_timeout);
+        let reply = self.request(self.node.query(question)).await?;
+        let summary = (reply.found.map(|attr| attr.inode), reply.attributes_timeout);
         self.node.trace(format_args!("thread {} applies {question:?}: {summary:?}", self.thread));
         if let Some(attr) = reply.found {
             let until = self.world.now() + reply.attributes_timeout;
@@ -295,16 +225,15 @@ impl Call<'_> {
         Ok(reply)
     }
 
-    async fn send(&self, names: &[Name], command: &Command) -> Result<(), Failed> {
-        let outcome = self.request(|request| self.node.change(request, names, command)).await;
+    async fn send(&self, command: &Command) -> Result<(), Failed> {
+        let outcome = self.request(self.node.change(command)).await;
         self.node.trace(format_args!("thread {} applies {command:?}: {outcome:?}", self.thread));
         outcome.and_then(Result::ok).map(drop).ok_or(Failed)
     }
 
     /// Returns the daemon's reply once this thread runs again. The caller applies it without suspending.
-    async fn request<F: Future>(&self, serve: impl FnOnce(Request) -> F) -> F::Output {
-        let request = Request { thread: self.thread, id: self.world.next_id().into() };
-        let reply = serve(request).await;
+    async fn request<T>(&self, serve: impl Future<Output = T>) -> T {
+        let reply = serve.await;
         self.world.delay().await;
         let rarity = if self.node.is_connected() { 300 } else { 10 };
         if self.world.has_faults && self.world.random.borrow_mut().below(rarity) == 0 {
@@ -313,12 +242,6 @@ impl Call<'_> {
             self.world.sleep(self.world.up_to(2 * self.world.failure_timeout)).await;
         }
         reply
-    }
-
-    fn check_name(&self, name: &Name, Dentry { occupant, .. }: Dentry) {
-        if !self.was_true(|namespace| namespace.paths().inode_at(name.parent, &name.text) == occupant) {
-            self.world.fail(format!("thread {} wrongly saw {occupant:?} at {name:?}", self.thread));
-        }
     }
 
     fn was_true(&self, statement: impl Fn(&Namespace) -> bool) -> bool {

@@ -1,7 +1,7 @@
 //! Simulates the cache of names and attributes on three nodes, with the production engine and namespace.
 //!
 //! `kernel` models the system calls, and `daemon` the code around the engine. Every name and attribute that a
-//! call sees must have been true in the log during that call.
+//! call sees must have been true in the log during that call. Without a fault, no call may be slow.
 //! Set `SCIFS_VERBOSE` to print what happens.
 
 mod daemon;
@@ -13,7 +13,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use scifs::fuse::cache::{Mutation, Name};
+use scifs::fuse::cache::Mutation;
 use scifs::namespace::{Attr, Command, FsError, Namespace, NewInode, Query, QueryResult, RootAttrs, Time};
 use scifs::procedure::poll_once;
 use scifs_control::files::{Inode, ROOT};
@@ -35,9 +35,6 @@ const RUN_TIME_MAX: Nanos = Nanos::from_millis(1_800_000);
 struct World {
     random: RefCell<Random>,
     has_faults: bool,
-    /// Calls may have to wait for a timeout: a rename is held, or a gate needs a lock that is taken, for a
-    /// name whose last LOOKUP came from a thread that has been silent since.
-    may_time_out: Cell<bool>,
     failure_timeout: Duration,
     now: Cell<Nanos>,
     /// The suspended procedures, by the time at which they continue.
@@ -92,8 +89,7 @@ async fn run_rounds(world: Rc<World>) {
         for node in &nodes {
             Program { calls: 20, pause_max: millis(4), is_changing: false }.start(node);
             Program { calls: 20, pause_max: millis(world.pick(&[10, 300])), is_changing: false }.start(node);
-            // A second changing thread may have to wait for a timeout, which only runs with faults allow.
-            for _ in 0..world.pick(&[0, 1, if world.has_faults { 2 } else { 1 }]) {
+            for _ in 0..world.pick(&[0, 1, 2]) {
                 let pause_max = millis(world.pick(&[5, 5, 100]));
                 Program { calls: world.pick(&[1, 2, 4]), pause_max, is_changing: true }.start(node);
             }
@@ -116,7 +112,6 @@ impl World {
         Self {
             random: Random::new(seed).into(),
             has_faults: !seed.is_multiple_of(3),
-            may_time_out: Cell::default(),
             // Only with a short failure timeout does the membership lease limit the kernel's timeouts.
             failure_timeout: Duration::from_secs(if seed % 3 == 1 { 2 } else { 10 }),
             now: Cell::default(),
@@ -233,6 +228,12 @@ impl World {
     }
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    parent: Inode,
+    text: Vec<u8>,
+}
+
 /// A request has failed, so its caller learns nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Failed;
@@ -246,7 +247,7 @@ enum Question<'a> {
 impl Question<'_> {
     fn answer(self, namespace: &Namespace) -> Result<Option<Attr>, Failed> {
         let query = match self {
-            Self::Lookup(name) => Query::Lookup { parent: name.parent, name: name.text.to_vec() },
+            Self::Lookup(name) => Query::Lookup { parent: name.parent, name: name.text.clone() },
             Self::GetAttr(inode) => Query::GetAttr { inode },
         };
         match namespace.query(&query) {
@@ -262,7 +263,7 @@ fn subdirectory() -> Name {
 }
 
 fn create(name: &Name, kind: NewInode, now: Time) -> Command {
-    Command::Create { parent: name.parent, name: name.text.to_vec(), kind, mode: 0o755, uid: 0, gid: 0, now }
+    Command::Create { parent: name.parent, name: name.text.clone(), kind, mode: 0o755, uid: 0, gid: 0, now }
 }
 
 const fn millis(count: u64) -> Duration {

@@ -1,5 +1,5 @@
-//! All nodes change the same cached directories at once. Each kernel then holds the lock that the recalls of
-//! the other nodes need, which must not deadlock.
+//! All nodes change the same cached directories at once. Each kernel then holds their locks while its node
+//! waits for the leases of the others, which must not deadlock.
 
 use std::path::Path;
 use std::sync::Barrier;

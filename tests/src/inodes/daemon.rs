@@ -3,8 +3,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use scifs::fuse::cache::Request;
-use scifs::fuse::inodes::{Belief, Call, Goal, Mark, Outcome, Step, Values, Verdict};
+use scifs::fuse::inodes::{Belief, Call, Goal, Mark, Outcome, Request, Step, Values, Verdict};
 
 use super::{PAGE, PAGES, World};
 use crate::procedures::until;

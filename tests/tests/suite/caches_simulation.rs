@@ -11,19 +11,12 @@ fn calls_finish_and_see_nothing_outdated() {
     let Some((seeds, total)) = sum_seeds(scios::sample_size(90, 5_000), |seed| run(seed, None)) else {
         return;
     };
-    assert!(total.get("invalidations") > seeds / 10, "too few invalidations: {total:?}");
     for event in ["cached names", "cached absences", "cached attributes"] {
         assert!(total.get(event) > 50 * seeds, "too few {event}: {total:?}");
     }
-    for event in [
-        "recalls",
-        "expiries",
-        "starved threads",
-        "renames",
-        "waits at gates",
-        "undecided commands",
-        "expulsions",
-    ] {
+    for event in
+        ["recalls", "invalidations", "starved threads", "renames", "undecided commands", "expulsions"]
+    {
         assert!(total.get(event) > seeds / 2, "too few {event}: {total:?}");
     }
 }
@@ -31,16 +24,12 @@ fn calls_finish_and_see_nothing_outdated() {
 #[test]
 fn every_mutation_is_caught() {
     let mutations = [
-        Mutation::IgnoreUnappliedReplies,
         Mutation::KeepAttributes,
         Mutation::UseRecalledGrant,
-        Mutation::ForgetRenamedEntry,
-        Mutation::NoGateForOwnChanges,
-        Mutation::OpenGate,
-        Mutation::NeverInvalidate,
-        Mutation::WaitForLockedDirectory,
+        Mutation::UseSuspendedLease,
+        Mutation::LookUpWithoutLease,
         Mutation::TrustUndecidedCommand,
         Mutation::OutliveMembership,
     ];
-    assert_mutations_caught(&mutations, &[(Mutation::OutliveMembership, 346)], run);
+    assert_mutations_caught(&mutations, &[(Mutation::OutliveMembership, 2581)], run);
 }

@@ -67,7 +67,7 @@ fn cached_observations_are_linearizable() {
     let cluster = Cluster::new(3);
     let report = report_of(&mut histories(cluster.nodes(), sample_size(36, 3600), 0));
     let observations: u64 = report.split(' ').next().unwrap().parse().unwrap();
-    // Most observations are by name, and make at least one of these requests if they miss the cache.
+    // Most observations are by name, and count at least once here unless leases cover them.
     let requests: u64 = cluster.nodes().iter().map(Daemon::cache_misses).sum();
     assert!(requests < observations / 2, "{observations} observations made {requests} requests");
 }

@@ -1,34 +1,25 @@
 //! Runs the engine against the kernel and the namespace.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
 use fuser::{INodeNo, InitFlags, Notifier};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
 use scifs_control::reports::status::CacheStatus;
+use scios::Nanos;
+use scios::metrics::{Counter, Registry};
 use scios::timer::{Task, Timers, poll_until};
-use scios::{Nanos, PoolError};
 
-use super::dentries::{Dentry, Entry, Name, Request};
-use super::engine::{Effect, Engine, Notice};
-use super::limits::{GATE_WAIT_MAX, POLL_INTERVAL, RETRY_DELAY, UPDATE_PAUSE};
+use super::engine::Engine;
+use super::limits::{RETRY_DELAY, UPDATE_PAUSE};
 use super::purge::{Listed, PurgeList};
-use crate::expiry;
-use crate::fuse::inode_pool::InodePool;
-use crate::fuse::limits::DENTRY_INVALIDATIONS;
-use crate::namespace::{
-    Attr, Change, Command, Fact, FsError, Inode, Kind, LeaseHolder, Namespace, Query, QueryResult,
-};
+use crate::namespace::{Attr, Change, Command, Fact, Inode, Kind, LeaseHolder, Query};
 use crate::services::{Incarnations, Services};
 
 pub(crate) struct MetadataCache {
-    this: Weak<Self>,
     incarnations: Arc<Incarnations>,
     status: OnceLock<CacheStatus>,
     notifier: OnceLock<Notifier>,
@@ -37,10 +28,9 @@ pub(crate) struct MetadataCache {
     state: Mutex<State>,
     /// Commits the updates of leases.
     committer: Task,
-    timers: Timers<Timer>,
-    /// Signalled when `proofs` changes.
-    changed: Condvar,
-    notifications: InodePool,
+    /// Fires when the membership lease may have run out.
+    lease_timer: Timers<()>,
+    misses: Counter,
 }
 
 #[derive(Default)]
@@ -48,15 +38,7 @@ struct State {
     engine: Engine,
     /// The inodes whose attributes the kernel may cache.
     listed: FxHashMap<Inode, Listed>,
-    armed: Vec<Timer>,
-    /// Counts the inputs that may have opened a gate.
-    proofs: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
-    Recalls,
-    MembershipLease,
+    is_timer_set: bool,
 }
 
 impl MetadataCache {
@@ -65,23 +47,21 @@ impl MetadataCache {
         purge_list: &Arc<PurgeList>,
     ) -> io::Result<Arc<Self>> {
         let cache = Arc::new_cyclic(|this: &Weak<Self>| Self {
-            this: Weak::clone(this),
             incarnations: Arc::clone(incarnations),
             status: OnceLock::new(),
             notifier: OnceLock::new(),
             purge_list: Arc::clone(purge_list),
             state: Mutex::default(),
             committer: Task::default(),
-            timers: Timers::start("fuse-recalls", {
+            lease_timer: Timers::start("fuse-purge", {
                 let this = Weak::clone(this);
-                move |timer| {
+                move |()| {
                     if let Some(cache) = this.upgrade() {
-                        cache.on_timer(timer);
+                        cache.check_membership_lease();
                     }
                 }
             }),
-            changed: Condvar::new(),
-            notifications: InodePool::new("fuse-expire", DENTRY_INVALIDATIONS),
+            misses: Counter::default(),
         });
         let this = Arc::downgrade(&cache);
         cache.committer.start("fuse-leases", None, move || {
@@ -92,9 +72,15 @@ impl MetadataCache {
         Ok(cache)
     }
 
-    /// Turns caching on from Linux 6.6, which can expire a name without detaching the mounts below it.
+    pub(crate) fn register_metrics(&self, registry: &Registry) {
+        let help = "Requests for names, attributes or listings that no cache lease covered.";
+        registry.register_counter("scifs_cache_misses_total", help, &[], &self.misses);
+    }
+
+    /// Turns caching on from Linux 6.6. The kernel must ignore a reply that an invalidation has overtaken. No
+    /// capability announces that, so one of that version stands in for it.
     pub(crate) fn enable(&self, capabilities: InitFlags) {
-        let needed = InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        let needed = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.status.get_or_init(|| {
             if capabilities.contains(needed) { CacheStatus::On } else { CacheStatus::Unsupported }
         });
@@ -112,102 +98,41 @@ impl MetadataCache {
         self.state.lock().engine.lease_count()
     }
 
-    pub(crate) fn on_request(&self, request: Request) {
-        self.prove(|engine, now| engine.on_request(now, request));
-    }
-
-    /// Returns whether [`Self::pass_gate`] must precede the reply to a GETATTR.
-    pub(crate) fn has_gate(&self, inode: Inode) -> bool {
-        self.drive(|engine, now| engine.has_gate(now, inode))
-    }
-
-    /// Blocks until no outdated entry can be found in a directory. After ESTALE, the kernel releases its
-    /// locks and repeats the path walk. The local replica must have caught up.
-    pub(crate) fn pass_gate(&self, services: &Services, directory: Inode) -> Result<(), Errno> {
-        let is_open = self.wait_until(|| {
-            services
-                .namespace
-                .read(|replica| self.drive(|engine, now| engine.pass_gate(now, replica, directory)))
-        });
-        if is_open { Ok(()) } else { Err(Errno::STALE) }
-    }
-
-    /// Blocks until some outdated entries are gone. Returns false if that takes too long.
-    fn wait_until(&self, are_gone: impl Fn() -> bool) -> bool {
-        let deadline = Instant::now() + GATE_WAIT_MAX;
-        loop {
-            let is_late = Instant::now() >= deadline;
-            let proofs = self.state.lock().proofs;
-            if are_gone() {
-                return true;
-            }
-            if is_late {
-                expiry::GATE.count();
-                return false;
-            }
-            let _aside = scios::WorkerPool::step_aside();
-            let is_unchanged = |state: &mut State| state.proofs == proofs;
-            if self.changed.wait_while_for(&mut self.state.lock(), is_unchanged, POLL_INTERVAL).timed_out() {
-                self.notice_exits();
-            }
-        }
-    }
-
-    fn notice_exits(&self) {
-        let requests = self.state.lock().engine.unapplied();
-        for request in requests {
-            if Pid::from_raw(request.thread.cast_signed()).map(test_kill_process) == Some(Err(Errno::SRCH)) {
-                self.prove(|engine, now| engine.on_exit(now, request));
-            }
-        }
-    }
-
     /// Answers a `Lookup` or a `GetAttr` from the local replica if leases cover it. Otherwise it asks for
     /// them, in the background.
     pub(crate) fn find(&self, services: &Services, query: &Query) -> Option<Result<Attr, Errno>> {
+        let found = self.find_leased(services, query);
+        if found.is_none() {
+            self.misses.increment();
+        }
+        found
+    }
+
+    fn find_leased(&self, services: &Services, query: &Query) -> Option<Result<Attr, Errno>> {
         if self.status() != CacheStatus::On || !services.cluster.has_lease() {
             return None;
         }
-        services.namespace.read(|namespace| {
-            let found = look_up(namespace, query).ok()?;
-            let occupant = found.map(|attr| attr.inode);
-            let (name, directory) = match *query {
-                Query::Lookup { parent, ref name } => {
-                    (Some(Fact::of_name(parent, name, occupant)), Some(parent))
-                }
-                _ => (None, namespace.paths().first_entry(occupant?).map(|(parent, _)| parent)),
-            };
-            let is_directory = found.is_some_and(|attr| attr.kind == Kind::Directory);
-            let directory = if is_directory { None } else { directory };
-            // A client may go to sleep at any time. That must not keep other nodes from creating files in the
-            // directories that it has merely passed through.
-            let may_lease_attributes = !(is_directory && services.pager.files().is_client());
-            let attributes = if may_lease_attributes { occupant.map(Fact::Attributes) } else { None };
-            let mut is_leased = may_lease_attributes;
-            for fact in name.into_iter().chain(attributes) {
-                is_leased &= namespace.is_leasable(fact)
-                    && self.drive(|engine, now| engine.access(now, fact, directory));
-            }
-            let found = found.map(|attr| services.namespace.with_local_changes(namespace, attr));
-            is_leased.then_some(found.ok_or(Errno::NOENT))
-        })
-    }
-
-    /// Records the reply to a LOOKUP, and returns the timeout of its name.
-    pub(crate) fn entry_timeout(
-        &self,
-        request: Request,
-        name: Name,
-        found: Option<&Attr>,
-        may_cache: bool,
-    ) -> Duration {
-        let Ok(services) = self.incarnations.current() else { return Duration::ZERO };
+        query.check().ok()?;
         services.namespace.read(|replica| {
-            self.drive(|engine, now| {
-                let timeout =
-                    engine.timeout(now, if may_cache { services.cluster.lease_until() } else { now });
-                engine.permit_entry(now, replica, request, name, found, timeout)
-            })
+            let found = match *query {
+                Query::Lookup { parent, ref name } => {
+                    self.drive(|engine, now| engine.look_up(now, replica, parent, name))?
+                }
+                Query::GetAttr { inode } => {
+                    // A client may go to sleep at any time. That must not keep other nodes from creating
+                    // files in the directories that it has merely passed through.
+                    if services.pager.files().is_client() && replica.attr(inode)?.kind == Kind::Directory {
+                        return None;
+                    }
+                    Ok(self.drive(|engine, now| engine.get_attributes(now, replica, inode))?)
+                }
+                _ => return None,
+            };
+            Some(
+                found
+                    .map(|attr| services.namespace.with_local_changes(replica, attr))
+                    .map_err(|_| Errno::NOENT),
+            )
         })
     }
 
@@ -218,12 +143,10 @@ impl MetadataCache {
         services.namespace.read(|replica| {
             // A lease vouches for the replica as it is now. The reply may be older, or have unpublished
             // changes.
-            let is_current = look_up(replica, &Query::GetAttr { inode }) == Ok(Some(*attr))
-                && replica.is_leasable(Fact::Attributes(inode));
+            let is_current =
+                replica.attr(inode) == Some(*attr) && replica.is_leasable(Fact::Attributes(inode));
             let state = &mut *self.state.lock();
-            if !is_current
-                || !self.drive_locked(state, |engine, now| engine.permit_attributes(now, replica, inode))
-            {
+            if !is_current || !self.drive_locked(state, |engine, _| engine.permit_attributes(inode)) {
                 return Duration::ZERO;
             }
             // The guard must know of the reply before the clock is read, because the daemon can stall right
@@ -233,33 +156,11 @@ impl MetadataCache {
             };
             state.listed.insert(inode, listed);
             let member_until = services.cluster.lease_until();
-            self.arm(state, Timer::MembershipLease, member_until);
+            if !std::mem::replace(&mut state.is_timer_set, true) {
+                self.lease_timer.set(member_until, ());
+            }
             state.engine.timeout(Nanos::monotonic(), member_until)
         })
-    }
-
-    /// Records a request that changes one name, or moves each to the next.
-    pub(crate) fn begin_change(&self, request: Request, names: &[(INodeNo, &OsStr)]) {
-        if let Ok(services) = self.incarnations.latest() {
-            services.namespace.read(|namespace| {
-                let entries = names.iter().map(|&(INodeNo(parent), text)| Entry {
-                    name: Name { parent, text: text.as_bytes().into() },
-                    occupant: namespace.paths().inode_at(parent, text.as_bytes()),
-                });
-                self.drive(|engine, now| engine.begin_change(now, request, entries.collect()));
-            });
-        }
-    }
-
-    pub(crate) fn end_change(&self, request: Request, has_succeeded: bool) {
-        self.drive(|engine, now| engine.end_change(now, request, has_succeeded));
-    }
-
-    /// Blocks until the kernel can be told that a rename has `moved` an inode.
-    pub(crate) fn finish_rename(&self, source: &Name, moved: Inode) -> Result<(), Errno> {
-        let is_safe =
-            self.wait_until(|| !self.drive(|engine, now| engine.would_misplace(now, source, moved)));
-        if is_safe { Ok(()) } else { Err(Errno::IO) }
     }
 
     pub(crate) fn on_remote_change(&self, change: &Change) {
@@ -277,7 +178,6 @@ impl MetadataCache {
 
     /// Returns the leases that are no longer used. Call this periodically.
     pub(crate) fn sweep(&self) {
-        self.notice_exits();
         self.drive(Engine::sweep);
     }
 
@@ -290,80 +190,30 @@ impl MetadataCache {
         self.drive_locked(&mut self.state.lock(), input)
     }
 
-    /// Works like `drive` for an input that may open a gate.
-    fn prove(&self, input: impl FnOnce(&mut Engine, Nanos)) {
-        let mut state = self.state.lock();
-        self.drive_locked(&mut state, input);
-        state.proofs += 1;
-        self.changed.notify_all();
-    }
-
     fn drive_locked<T>(&self, state: &mut State, input: impl FnOnce(&mut Engine, Nanos) -> T) -> T {
-        let now = Nanos::monotonic();
-        let result = input(&mut state.engine, now);
-        for effect in state.engine.take_effects() {
+        let result = input(&mut state.engine, Nanos::monotonic());
+        for inode in state.engine.take_invalidations() {
             let notifier = self.notifier.get().expect("the kernel has cached something");
-            match effect {
-                Effect::DropAttributes(inode) => {
-                    // A negative offset leaves the pages alone. This allocates nothing, and fails only
-                    // without a mount.
-                    let _ = notifier.inval_inode(INodeNo(inode), -1, 0);
-                    state.listed.remove(&inode);
-                }
-                Effect::Notify(dentry, notice) => {
-                    if self.start_notification(notifier.clone(), dentry.clone(), notice).is_err() {
-                        state.engine.on_notified(now, &dentry, None);
-                    }
-                }
-            }
+            // A negative offset leaves the pages alone. This allocates nothing, and fails only without a
+            // mount.
+            let _ = notifier.inval_inode(INodeNo(inode), -1, 0);
+            state.listed.remove(&inode);
         }
         if state.engine.has_update() {
             self.committer.request();
         }
-        if state.engine.is_recalling() {
-            self.arm(state, Timer::Recalls, now + POLL_INTERVAL);
-        }
         result
     }
 
-    fn start_notification(
-        &self,
-        notifier: Notifier,
-        dentry: Dentry,
-        notice: Notice,
-    ) -> Result<(), PoolError> {
-        let this = Weak::clone(&self.this);
-        let parent = dentry.entry.name.parent;
-        self.notifications.execute(parent, move || {
-            let name = OsStr::from_bytes(&dentry.entry.name.text);
-            let result = match notice {
-                Notice::Expire | Notice::TryExpire => notifier.expire_entry(INodeNo(parent), name),
-                Notice::Invalidate => notifier.inval_entry(INodeNo(parent), name),
-            };
-            if let Some(cache) = this.upgrade() {
-                cache.prove(|engine, now| engine.on_notified(now, &dentry, result.is_ok().then_some(notice)));
-            }
-        })
-    }
-
-    fn arm(&self, state: &mut State, timer: Timer, at: Nanos) {
-        if !state.armed.contains(&timer) {
-            state.armed.push(timer);
-            self.timers.set(at, timer);
-        }
-    }
-
-    fn on_timer(&self, timer: Timer) {
+    fn check_membership_lease(&self) {
         let member_until =
             self.incarnations.current().map_or(Nanos::ZERO, |services| services.cluster.lease_until());
         let state = &mut *self.state.lock();
-        state.armed.retain(|armed| *armed != timer);
-        match timer {
-            Timer::Recalls => self.drive_locked(state, Engine::poll),
-            Timer::MembershipLease if Nanos::monotonic() < member_until => {
-                self.arm(state, timer, member_until)
-            }
-            Timer::MembershipLease => self.drive_locked(state, |engine, _| engine.on_lease_expired()),
+        state.is_timer_set = Nanos::monotonic() < member_until;
+        if state.is_timer_set {
+            self.lease_timer.set(member_until, ());
+        } else {
+            self.drive_locked(state, |engine, _| engine.on_lease_expired());
         }
     }
 
@@ -398,20 +248,10 @@ impl LeaseHolder for MetadataCache {
     }
 
     fn suspend(&self, facts: &[Fact]) {
-        self.drive(|engine, now| engine.suspend(now, facts));
+        self.drive(|engine, _| engine.suspend(facts));
     }
 
     fn resume(&self, facts: &[Fact], is_decided: bool) {
         self.drive(|engine, now| engine.resume(now, facts, is_decided));
-    }
-}
-
-/// Runs a `Lookup` or a `GetAttr`. An absent name gives `None`.
-fn look_up(namespace: &Namespace, query: &Query) -> Result<Option<Attr>, FsError> {
-    match namespace.query(query) {
-        Ok(QueryResult::Attr(attr)) => Ok(Some(attr)),
-        Ok(_) => Err(FsError::WrongKind),
-        Err(FsError::NotFound) => Ok(None),
-        Err(error) => Err(error),
     }
 }

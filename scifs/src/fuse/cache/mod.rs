@@ -1,11 +1,10 @@
-//! Lets the kernel cache names, absent names and attributes, coherently. `PROTOCOL.md` explains how.
+//! Leases names, absent names and attributes, so that a node can answer for them without the leader, and lets
+//! the kernel cache the attributes. `PROTOCOL.md` explains how.
 //!
 //! - `driver`: connects the engine to the kernel and to the namespace.
-//! - `engine`: decides what the kernel may cache, and when a lease can be returned.
-//! - `dentries`: the entries that the kernel may have.
-//! - `purge`: lets the mount guard empty the kernel's caches if the daemon cannot.
+//! - `engine`: decides what the local replica may answer, and what the kernel may cache.
+//! - `purge`: lets the mount guard empty the kernel's cache if the daemon cannot.
 
-mod dentries;
 mod driver;
 mod engine;
 pub mod limits;
@@ -13,9 +12,8 @@ pub mod limits;
 mod mutation;
 mod purge;
 
-pub use dentries::{Dentry, Entry, Name, Request};
 pub(super) use driver::MetadataCache;
-pub use engine::{Effect, Engine, Notice};
+pub use engine::Engine;
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub(super) use purge::PurgeList;

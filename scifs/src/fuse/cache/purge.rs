@@ -84,7 +84,7 @@ impl Purger {
         Self { device: Arc::new(device), list: Arc::new(list.into()) }
     }
 
-    /// Makes the kernel ignore the replies that are under way, and ask the daemon before it enters the mount.
+    /// Makes the kernel ignore the replies that are under way, and ask the daemon for all attributes.
     pub fn drop_attributes(&self) {
         for inode in self.inodes().into_iter().chain([ROOT]) {
             self.invalidate(inode);

@@ -6,7 +6,7 @@
 use smallvec::{SmallVec, smallvec};
 
 use super::bounds::{Bounds, Mark, Values};
-use crate::fuse::cache::Request;
+use super::request::Request;
 use crate::fuse::convert::PAGE;
 use crate::namespace::Permissions;
 

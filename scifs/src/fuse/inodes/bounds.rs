@@ -1,6 +1,6 @@
 //! The attributes on which the kernel acts, and what is certain about them.
 
-use crate::fuse::cache::Request;
+use super::request::Request;
 use crate::namespace::{Attr, Kind, Permissions};
 
 /// The attributes that the kernel takes from its own inode even right after a reply that it has ignored.

@@ -1,17 +1,16 @@
 //! The inodes that the kernel has, by node ID. It counts the replies that name one, and returns them with
 //! FORGET.
 
-use std::hash::BuildHasher;
 use std::time::Duration;
 
 use fuser::INodeNo;
 use parking_lot::{Condvar, Mutex};
-use rustc_hash::{FxBuildHasher, FxHashMap};
+use rustc_hash::FxHashMap;
 use scios::memory::MetadataCharge;
 
 use super::belief::Belief;
 use super::bounds::Values;
-use crate::fuse::cache::{Name, Request};
+use super::request::Request;
 use crate::namespace::Inode;
 use crate::pager::FileTable;
 
@@ -37,8 +36,6 @@ pub(crate) struct Record {
     /// Why the last of those calls has failed.
     pub(crate) last_error: Option<std::io::ErrorKind>,
     lookups: u64,
-    /// A Bloom filter of the names that the inode has been moved away from.
-    former_names: u64,
 }
 
 /// A request that creates a regular file. The kernel applies its reply under the lock of the directory.
@@ -49,24 +46,10 @@ pub(crate) struct Creation {
 }
 
 impl Record {
-    pub(crate) fn on_moved_from(&mut self, name: &Name) {
-        self.former_names |= bits_of(name);
-    }
-
-    /// Returns whether a LOOKUP of this name may concern a dentry that has since been moved to another.
-    pub(crate) fn may_have_moved_from(&self, name: &Name) -> bool {
-        self.former_names & bits_of(name) == bits_of(name)
-    }
-
     pub(crate) fn forget(&mut self, lookups: u64) {
         self.lookups = self.lookups.saturating_sub(lookups);
         self.belief.on_forget();
     }
-}
-
-fn bits_of(name: &Name) -> u64 {
-    let hash = FxBuildHasher.hash_one((name.parent, &name.text));
-    1 << (hash % 64) | 1 << (hash / 64 % 64)
 }
 
 pub(crate) struct InodeTable([Stripe; STRIPES]);
@@ -120,7 +103,6 @@ impl InodeTable {
                 failures: 0,
                 last_error: None,
                 lookups: 0,
-                former_names: 0,
             })
         });
         record.lookups += 1;

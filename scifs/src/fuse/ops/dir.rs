@@ -11,9 +11,8 @@ use scifs_abi::CONTROL_NAME;
 
 use super::control;
 use crate::expiry;
-use crate::fuse::cache::{Name, Request};
 use crate::fuse::convert::{current_node_id, file_type, inode_of};
-use crate::fuse::inodes::{Goal, Values};
+use crate::fuse::inodes::{Goal, Request, Values};
 use crate::fuse::limits::CORRECTION_WAIT_MAX;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
@@ -31,7 +30,7 @@ const READDIR_BATCH: u32 = 128;
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) parent: Inode,
-    name: Vec<u8>,
+    pub(super) name: Vec<u8>,
 }
 
 impl Entry {
@@ -149,13 +148,12 @@ pub(crate) fn rename(
         }
         let victim = if flags.is_empty() { to.inode(services) } else { None };
         let damaged = from.inode(services).filter(|inode| services.metadata.has_write_error(*inode));
-        let source = Name { parent: from.parent, text: from.name[..].into() };
-        let moved = match damaged {
+        match damaged {
             Some(inode) => move_aside(services, inode, from, to, flags)?,
             None => commit_rename(services, from, to, flags)?,
-        };
+        }
         finish_removal(state, request, victim);
-        state.cache.finish_rename(&source, moved.inode)
+        Ok(())
     });
 }
 
@@ -167,7 +165,7 @@ fn move_aside(
     from: Entry,
     to: Entry,
     flags: RenameFlags,
-) -> Result<Attr, Errno> {
+) -> Result<(), Errno> {
     if flags == RenameFlags::RENAME_EXCHANGE {
         return Err(refuse_replacement(inode));
     }
@@ -191,7 +189,7 @@ fn may_lose_writes(state: &MountState, services: &Services, inode: Inode) -> boo
         || services.metadata.has_write_error(inode)
 }
 
-fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<Attr, Errno> {
+fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
     let mode = match flags {
         RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
         RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
@@ -202,8 +200,8 @@ fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags
     let (new_parent, new_name) = to.into_parts()?;
     services
         .metadata
-        .commit_inode(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })
-        .map(|(attr, _)| attr)
+        .commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })
+        .map(drop)
 }
 
 pub(crate) fn readlink(services: &Services, inode: Inode) -> Result<Vec<u8>, Errno> {

@@ -9,13 +9,12 @@ use std::time::Duration;
 use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyEntry};
 use rustix::io::Errno;
 
-use super::control;
+use super::dir::Entry;
 use crate::expiry;
-use crate::fuse::cache::{Name, Request};
 use crate::fuse::convert::{current_node_id, entry_attr, file_attr, inode_of};
-use crate::fuse::inodes::{Belief, Creation, Goal, Record, Values, Verdict};
+use crate::fuse::inodes::{Belief, Creation, Goal, Record, Request, Values, Verdict};
 use crate::fuse::limits::{CORRECTION_WAIT_MAX, SHRINK_WAIT_MAX};
-use crate::fuse::reply::{GENERATION, Reply};
+use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool, Stuck, report_timeout};
 use crate::namespace::{Attr, Inode, Kind, Query, ROOT};
 use crate::services::Services;
@@ -28,55 +27,46 @@ pub(super) enum Preparation {
     Impossible,
 }
 
-pub(crate) fn lookup(state: &Arc<MountState>, name: Name, reply: Reply<ReplyEntry>) {
-    query(state, Query::Lookup { parent: name.parent, name: name.text.to_vec() }, move |state, found| {
+pub(crate) fn lookup(state: &Arc<MountState>, entry: Entry, reply: Reply<ReplyEntry>) {
+    query(state, Query::Lookup { parent: entry.parent, name: entry.name.clone() }, move |state, found| {
         let attr = match found {
             Ok(attr) => attr,
-            Err(Errno::NOENT) => {
-                // Node ID 0 reports an absent name, and unlike ENOENT it can have a timeout.
-                let timeout = state.cache.entry_timeout(reply.request(), name, None, true);
-                return reply.finish().entry(
-                    &timeout,
-                    &FileAttr { ino: INodeNo(0), ..control::ATTR },
-                    GENERATION,
-                );
-            }
             Err(errno) => return reply.error(errno),
         };
         let node = current_node_id(attr.inode, &state.files);
         let needs_goals = state.inodes.table.update(node, |record| {
             record.belief.on_request(reply.request());
-            record.belief.has_other_owner(Values::of(&attr)) || is_created_elsewhere(record, &name)
+            record.belief.has_other_owner(Values::of(&attr)) || is_created_elsewhere(record, &entry)
         });
-        if needs_goals != Some(true) && !is_unknown_link(state, &name, &attr) {
-            return send_entry(state, name, node, &attr, Preparation::Complete, reply);
+        if needs_goals != Some(true) && !is_unknown_link(state, &entry, &attr) {
+            return reply.send(Ok(offer_entry(state, node, &attr, Preparation::Complete)));
         }
         let state = Arc::clone(state);
-        Arc::clone(&state.inodes).spawn(move |_| match prepare_entry(&state, &name, node) {
-            Ok(preparation) => send_entry(&state, name, node, &attr, preparation, reply),
-            Err(errno) => reply.error(errno),
+        Arc::clone(&state.inodes).spawn(move |_| {
+            let preparation = prepare_entry(&state, &entry, node);
+            reply.send(preparation.map(|preparation| offer_entry(&state, node, &attr, preparation)));
         });
     });
 }
 
 /// Returns whether a name could reveal a file before the kernel has applied the reply that creates it.
-fn is_created_elsewhere(record: &Record, name: &Name) -> bool {
-    record.creation.is_some_and(|creation| creation.parent != name.parent)
+fn is_created_elsewhere(record: &Record, entry: &Entry) -> bool {
+    record.creation.is_some_and(|creation| creation.parent != entry.parent)
 }
 
 /// Returns whether the local replica lacks a hard link. An UNLINK finds its file there.
-fn is_unknown_link(state: &MountState, name: &Name, attr: &Attr) -> bool {
+fn is_unknown_link(state: &MountState, entry: &Entry, attr: &Attr) -> bool {
     let occupant = |services: Arc<Services>| {
-        services.namespace.read(|replica| replica.paths().inode_at(name.parent, &name.text))
+        services.namespace.read(|replica| replica.paths().inode_at(entry.parent, &entry.name))
     };
     attr.kind != Kind::Directory
         && attr.links > 1
         && state.incarnations.current().map(occupant) != Ok(Some(attr.inode))
 }
 
-fn prepare_entry(state: &MountState, name: &Name, node: INodeNo) -> Result<Preparation, Errno> {
+fn prepare_entry(state: &MountState, entry: &Entry, node: INodeNo) -> Result<Preparation, Errno> {
     state.incarnations.current()?.namespace.catch_up().map_err(namespace_errno)?;
-    if state.inodes.table.with(node, |record| is_created_elsewhere(record, name)) == Some(true) {
+    if state.inodes.table.with(node, |record| is_created_elsewhere(record, entry)) == Some(true) {
         state.inodes.reach_all(node, &[Goal::Applied])?;
     }
     match state.inodes.reach_within(node, Goal::Permissions, CORRECTION_WAIT_MAX) {
@@ -85,22 +75,6 @@ fn prepare_entry(state: &MountState, name: &Name, node: INodeNo) -> Result<Prepa
         Err(Stuck::Unreachable) => return Ok(Preparation::Impossible),
     }
     Ok(Preparation::Complete)
-}
-
-fn send_entry(
-    state: &MountState,
-    name: Name,
-    node: INodeNo,
-    attr: &Attr,
-    preparation: Preparation,
-    reply: Reply<ReplyEntry>,
-) {
-    let entry = offer_entry(state, node, attr, preparation);
-    // A fenced file has several inodes in the kernel, and a recall reaches only the first.
-    let may_cache = node.0 == attr.inode
-        && state.inodes.table.with(node, |record| record.may_have_moved_from(&name)) == Some(false);
-    let timeout = state.cache.entry_timeout(reply.request(), name, Some(attr), may_cache);
-    reply.finish().entry_with_ttls(&Duration::ZERO, &timeout, &entry, GENERATION);
 }
 
 /// Makes the reply to a LOOKUP harmless, and returns it.
@@ -199,7 +173,7 @@ pub(crate) fn get(state: &Arc<MountState>, node: INodeNo, is_locked: bool, reply
         let is_prepared = state.inodes.with_current(node, |record, current| {
             record.belief.is_prepared_for(values, Values::of(&current), is_locked)
         });
-        if is_prepared == Some(true) && !state.cache.has_gate(attr.inode) {
+        if is_prepared == Some(true) {
             return send_attr(state, node, &attr, Preparation::Complete, reply);
         }
         let state = Arc::clone(state);
@@ -216,9 +190,7 @@ fn prepare_attr(
     values: Values,
     is_locked: bool,
 ) -> Result<Preparation, Errno> {
-    let services = state.incarnations.current()?;
-    services.namespace.catch_up().map_err(namespace_errno)?;
-    state.cache.pass_gate(&services, inode_of(node))?;
+    state.incarnations.current()?.namespace.catch_up().map_err(namespace_errno)?;
     let mut preparation = Preparation::Complete;
     for goal in Belief::goals_of_getattr(values.size, is_locked) {
         // stat(2) itself does not depend on this goal, and the reply to a local truncation reaches it too.

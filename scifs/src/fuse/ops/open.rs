@@ -9,9 +9,8 @@ use rustix::io::Errno;
 
 use super::dir::{self, Entry};
 use super::{lazy, lookup};
-use crate::fuse::cache::Request;
 use crate::fuse::convert::{inode_of, node_id};
-use crate::fuse::inodes::Goal;
+use crate::fuse::inodes::{Goal, Request};
 use crate::fuse::processes::ProcessOrigin;
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::state::{Handle, MountState, Pool, Updater};

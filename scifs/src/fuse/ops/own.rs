@@ -12,7 +12,6 @@ use rustix::io::Errno;
 
 use super::control;
 use super::lookup::{Preparation, offer_attr, offer_entry};
-use crate::fuse::cache::{Name, Request};
 use crate::fuse::convert::{current_node_id, file_attr, inode_of};
 use crate::fuse::inodes::Values;
 use crate::fuse::reply::{GENERATION, Reply};
@@ -30,21 +29,18 @@ pub(crate) fn lookup(state: &MountState, parent: INodeNo, name: &OsStr, reply: R
     if parent.0 == ROOT && state.inodes.mount.is_private_name(name) {
         return reply.finish().entry(&PRIVATE_TIMEOUT, &PRIVATE_DIRECTORY, GENERATION);
     }
-    let entry = find(state, reply.request(), parent, name);
-    reply.send(entry);
+    reply.send(find(state, parent, name));
 }
 
-fn find(state: &MountState, request: Request, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
+fn find(state: &MountState, parent: INodeNo, name: &OsStr) -> Result<FileAttr, Errno> {
     if parent == OwnMount::DIRECTORY {
         let node = INodeNo(name.to_str().and_then(|name| name.parse().ok()).ok_or(Errno::NOENT)?);
         return Ok(offer_entry(state, node, &local_attr(state, node)?, Preparation::Complete));
     }
-    let name = Name { parent: parent.0, text: name.as_bytes().into() };
     let services = state.incarnations.latest()?;
-    let inode = services.namespace.read(|replica| replica.paths().inode_at(name.parent, &name.text));
+    let inode = services.namespace.read(|replica| replica.paths().inode_at(parent.0, name.as_bytes()));
     let node = current_node_id(inode.ok_or(Errno::NOENT)?, &state.files);
     let attr = local_attr(state, node)?;
-    state.cache.entry_timeout(request, name, Some(&attr), false);
     Ok(offer_entry(state, node, &attr, Preparation::Complete))
 }
 

@@ -13,9 +13,8 @@ use rustix::io::Errno;
 use scios::WorkerPool;
 
 use super::PageCache;
-use crate::fuse::cache::Request;
 use crate::fuse::convert::{MARKED_NANOS, PAGE, file_attr, inode_of, marked_ctime};
-use crate::fuse::inodes::{Call, Goal, InodeTable, Mark, Outcome, Record, Step, Values, Verdict};
+use crate::fuse::inodes::{Call, Goal, InodeTable, Mark, Outcome, Record, Request, Step, Values, Verdict};
 use crate::fuse::limits::{CORRECTION_WAIT_MAX, INODE_THREADS_MAX};
 use crate::fuse::workarounds::{OwnMount, observe};
 use crate::namespace::{Attr, Kind, Namespace, ROOT};

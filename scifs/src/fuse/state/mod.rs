@@ -66,7 +66,7 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
-    /// Whether the kernel may cache names and attributes.
+    /// Whether the node may cache names and attributes.
     pub is_caching: bool,
     /// The number of FUSE workers.
     pub workers: usize,
