@@ -7,9 +7,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
+use rustix::io::Errno;
 use scifs_harness::Cluster;
 
+use super::caches::under_load;
 use super::map::{Map, PAGE};
 use super::process::{Reply, Spawn, TIMEOUT, value};
 
@@ -280,11 +282,39 @@ fn remotely_moved_directory_can_be_renamed_again() {
     fs::rename(remote.join("b"), remote.join("a/b")).unwrap();
     // The local dentry is invalidated asynchronously, after the remote rename has returned.
     let deadline = Instant::now() + TIMEOUT;
-    let stale = Some(rustix::io::Errno::STALE.raw_os_error());
+    let stale = Some(Errno::STALE.raw_os_error());
     while let Err(error) = fs::rename(local.join("a/b"), local.join("c")) {
         assert!(error.raw_os_error() == stale && Instant::now() < deadline, "{error}");
     }
     assert!(remote.join("c/in").is_dir() && !remote.join("a/b").exists());
+}
+
+/// The kernel repeats an open only once after `ESTALE`, so the daemon must decide these races itself.
+#[test]
+fn creation_that_loses_a_race_for_its_name_does_not_fail_with_estale() {
+    let cluster = Cluster::new(2);
+    let create_read_only = |node| {
+        let flags = OFlags::CREATE | OFlags::RDONLY | OFlags::CLOEXEC;
+        rustix::fs::open(cluster.path(node, "name"), flags, Mode::RUSR).map(drop)
+    };
+    // Either node may have removed what the other has made, so these calls can fail.
+    let file_rival = || {
+        let _ = create_read_only(0);
+        let _ = fs::remove_file(cluster.path(0, "name"));
+    };
+    let directory_rival = || {
+        let _ = fs::create_dir(cluster.path(0, "name"));
+        let _ = fs::remove_dir(cluster.path(0, "name"));
+    };
+    for rival in [&file_rival as &(dyn Fn() + Sync), &directory_rival] {
+        under_load(&[rival, rival], || {
+            for _ in 0..scios::sample_size(1500, 20_000) {
+                let result = create_read_only(1);
+                assert!(matches!(result, Ok(()) | Err(Errno::ISDIR)), "{result:?}");
+                let _ = fs::remove_file(cluster.path(1, "name"));
+            }
+        });
+    }
 }
 
 /// An open that races with a rename over the same name must not fail with `ESTALE`.

@@ -190,9 +190,17 @@ fn open_existing(
 ) -> Result<Option<(Attr, FileHandle)>, Errno> {
     let Some(inode) = entry.inode(services) else { return Ok(None) };
     let attr = services.metadata.attr(inode)?;
-    let is_permitted =
-        attr.kind == Kind::File && attr.uid == user_map::uid(caller.uid) && attr.mode & 0o600 == 0o600;
-    if !is_permitted || request.flags & O_TRUNC != 0 && attr.size > 0 {
+    if attr.kind == Kind::Directory {
+        return Err(Errno::ISDIR);
+    }
+    let truncates = request.flags & O_TRUNC != 0;
+    let mut access = required_access(request.flags);
+    if truncates {
+        access |= Access::WRITE_OK;
+    }
+    let owner_access = Access::from_bits_truncate(attr.mode >> 6 & 0o7);
+    let is_permitted = attr.uid == user_map::uid(caller.uid) && owner_access.contains(access);
+    if attr.kind != Kind::File || !is_permitted || truncates && attr.size > 0 {
         return Err(Errno::STALE);
     }
     match open_handle(state, services, node_id(inode, 0), request, || services.metadata.refresh(inode)) {
