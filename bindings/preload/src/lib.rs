@@ -2,6 +2,7 @@
 //!
 //! - [`mman`] moves shared mappings of SciFS files to the fast path, and records their addresses.
 //! - [`pthread`] makes the mutexes and other objects at those addresses work across nodes.
+//! - [`bounce`] reads files into those addresses through a private buffer, so that nothing is lost.
 //! - [`exec`] gives an interceptor to the children that would bypass this library.
 //! - [`shm`] moves the names of shm_open(3) and sem_open(3) into a directory on a mount.
 //!
@@ -11,6 +12,7 @@
 
 #![allow(unsafe_code)]
 
+mod bounce;
 mod exec;
 mod interpose;
 mod madvise;

@@ -23,6 +23,7 @@ mod jobs;
 mod lazy;
 mod leaving;
 mod libscifs;
+mod loading;
 mod manual;
 mod messages;
 mod mounting;

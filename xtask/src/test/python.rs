@@ -12,9 +12,10 @@ use crate::setup::{self, Capability};
 const TESTS_AND_BENCHMARKS: [&str; 4] =
     ["bindings/python/tests", "tests/hosts", "tests/wheel", "bench/python"];
 /// The sources that mypy checks too.
-const TYPED: [&str; 7] = [
+const TYPED: [&str; 8] = [
     "bindings/python/python/scifs",
     "bindings/python/backend",
+    "examples/load_array.py",
     "examples/shared_array.py",
     "examples/ray_embeddings.py",
     "examples/whiteboard",

@@ -11,7 +11,7 @@ use scifs_client::{Error, Woken};
 type CleanupBuffer = [usize; 4];
 
 unsafe extern "C-unwind" {
-    pub(super) safe fn pthread_testcancel();
+    pub(crate) safe fn pthread_testcancel();
     fn _pthread_cleanup_push(buffer: *mut CleanupBuffer, routine: extern "C" fn(usize), argument: usize);
     fn _pthread_cleanup_pop(buffer: *mut CleanupBuffer, execute: c_int);
 }

@@ -24,6 +24,7 @@ use scifs_client::Error;
 use scifs_client::primitives::{Clock, Limit};
 use scifs_client::threads::Context;
 
+pub(crate) use cancel::pthread_testcancel;
 pub(crate) use cond::init;
 
 type Status = Result<(), Errno>;
