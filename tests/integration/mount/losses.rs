@@ -3,9 +3,10 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::process::Command;
 
 use rustix::process::Signal;
-use scifs_harness::{Cluster, assert_success};
+use scifs_harness::{Cluster, Daemon, Sandbox, assert_success, run, wait_for};
 
 use super::process::{EIO, Process, Spawn, value};
 use super::rollback::wait_for_members;
@@ -51,7 +52,7 @@ fn check_closed_files(victim_options: &str) {
     let mut cluster = Cluster::with_options(2, OPTIONS);
     cluster.set_options(&format!("{OPTIONS},{victim_options}"));
     cluster.add();
-    scifs_harness::wait_for("the voters", || (cluster.status(0)["voters_settled"] == true).then_some(()));
+    wait_for("the voters", || (cluster.status(0)["voters_settled"] == true).then_some(()));
     fs::write(cluster.path(0, "replaced"), "old").unwrap();
     start(&cluster, &["open f written rw", "pwrite f 0 7", "close f"]);
     start(&cluster, &["open f mapped rw", "truncate f 4096", "map f 1", "store f 0 7", "close f"]);
@@ -138,6 +139,48 @@ fn workers_cannot_use_a_file_whose_writes_their_server_has_lost_until_one_syncs_
     assert!(!syncs(&cluster, 0, "table"));
     assert_eq!(server.run("child reopen table pread 0"), "errno 5");
     assert_eq!(server.run("child reopen table close"), "errno 5");
+    assert_eq!(server.run("child reopen table fsync"), "errno 5");
+    assert_eq!(server.run("child reopen table pread 0"), "1");
+}
+
+/// Unlike a stopped node, the victim of a partial partition finds its removal and the rollback in the log.
+#[test]
+fn workers_cannot_use_a_file_whose_writes_their_server_has_lost_in_a_partial_partition() {
+    let sandbox = Sandbox::new("partition");
+    // The nodes share one network namespace, in which their groups tell their sockets apart.
+    let mount = |number: u32, join: &str, network: &[&str]| {
+        let options = format!("{OPTIONS},replicas=2,failure_timeout_ms=3000,allow_other");
+        let options = format!("{options},listen=127.0.0.{number}:0{join}");
+        let group = format!("--regid={number}");
+        let wrapper = [network, &["setpriv", "--keep-groups", &group]].concat();
+        let wrapper: Vec<_> = wrapper.into_iter().map(String::from).collect();
+        let mut node = Daemon::mount(&sandbox, &format!("n{number}"), &options, &wrapper).unwrap();
+        node.wait_until_ready().unwrap();
+        node
+    };
+    let leader = mount(1, "", &["unshare", "--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"]);
+    let network = format!("--net=/proc/{}/ns/net", leader.pid());
+    let join = format!(",join={}", leader.address);
+    let [peer, victim] = [2, 3].map(|number| mount(number, &join, &["nsenter", &network]));
+    wait_for("the voters", || (victim.status()["voters_settled"] == true).then_some(()));
+    let mut server = Process::start(victim.mountpoint());
+    server.run(&format!("chdir {}", victim.mountpoint().display()));
+    for command in ["open f table rw", "pwrite f 0 1", "fsync f", "pwrite f 0 2"] {
+        server.run(command);
+    }
+
+    let nft = |rules| run(Command::new("nsenter").args([&network, "nft", rules])).unwrap();
+    nft("add table ip t; add chain ip t c { type filter hook output priority 0; }");
+    nft("add rule ip t c skgid 2 ip daddr 127.0.0.3 drop; add rule ip t c skgid 3 ip daddr 127.0.0.2 drop");
+    // This needs the broken link, and so waits until the leader has removed the newer of the two nodes. It
+    // fails if the file was open by then.
+    let seen = fs::read(peer.mountpoint().join("table")).map(|data| data[0]);
+    assert!(matches!(seen, Err(_) | Ok(1)), "{seen:?}");
+    nft("delete table ip t");
+
+    let table = victim.mountpoint().join("table");
+    assert_eq!(wait_for("the victim to rejoin", || fs::read(&table).ok())[0], 1);
+    assert_eq!(server.run("child reopen table pread 0"), "errno 5");
     assert_eq!(server.run("child reopen table fsync"), "errno 5");
     assert_eq!(server.run("child reopen table pread 0"), "1");
 }
