@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use super::mountpoint;
 use scifs::daemon::Mount;
-use scifs::daemon::suspender::{Suspender, send_deadlines};
+use scifs::daemon::suspender::{Suspender, start_heartbeat};
 use scifs::fuse::cache::Purger;
 use scifs_command::CliError;
 use scifs_control::mounts;
@@ -76,8 +76,7 @@ impl Guard {
             }
             let mount = Arc::downgrade(mount);
             let lease_until = move || Some(mount.upgrade()?.lease_until());
-            let heartbeat = move || send_deadlines(self.0.as_fd(), failure_timeout, lease_until);
-            std::thread::Builder::new().name("heartbeat".into()).spawn(heartbeat)
+            start_heartbeat(self.0, failure_timeout, lease_until)
         });
         if let Err(error) = started {
             tracing::warn!(%error, "cannot guard the mount; {UNGUARDED}; {UNSUSPENDED}");

@@ -1,27 +1,35 @@
 //! The daemon's side: tells the guard until when local processes may run.
 
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
+use std::{io, thread};
 
 use scifs_abi::packets;
 use scios::Nanos;
 
 pub(super) const INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// Sends deadlines until the guard exits or `lease_until` returns `None`.
-pub fn send_deadlines(
-    guard: BorrowedFd<'_>,
+/// Sends the first deadline, and starts a thread that sends more until the guard exits or `lease_until`
+/// returns `None`. The daemon may be stopped before that thread runs, and a guard without a deadline suspends
+/// nothing.
+pub fn start_heartbeat(
+    guard: OwnedFd,
     failure_timeout: Duration,
-    lease_until: impl Fn() -> Option<Nanos>,
-) {
+    lease_until: impl Fn() -> Option<Nanos> + Send + 'static,
+) -> io::Result<()> {
     let mut heartbeat = Heartbeat::new(failure_timeout);
-    while let Some(lease_until) = lease_until() {
+    let mut send_deadline = move |lease_until| {
         let deadline = heartbeat.beat(Nanos::monotonic(), lease_until);
-        if packets::send(guard, &deadline.0.to_ne_bytes(), None, true).is_err() {
-            return;
+        packets::send(guard.as_fd(), &deadline.0.to_ne_bytes(), None, true)
+    };
+    let Some(first_lease) = lease_until() else { return Ok(()) };
+    send_deadline(first_lease)?;
+    thread::Builder::new().name("heartbeat".into()).spawn(move || {
+        while lease_until().is_some_and(|lease_until| send_deadline(lease_until).is_ok()) {
+            thread::sleep(INTERVAL_MAX.min(failure_timeout / 40));
         }
-        std::thread::sleep(INTERVAL_MAX.min(failure_timeout / 40));
-    }
+    })?;
+    Ok(())
 }
 
 struct Heartbeat {
@@ -62,11 +70,22 @@ impl Heartbeat {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixDatagram;
+
     use super::*;
 
     fn is_suspended(heartbeat: &mut Heartbeat, now_ms: u64, lease_ms: u64) -> bool {
         let now = Nanos::from_millis(now_ms);
         heartbeat.beat(now, Nanos::from_millis(lease_ms)) <= now
+    }
+
+    #[test]
+    fn guard_gets_a_deadline_even_if_the_thread_sends_none() {
+        let (daemon, guard) = UnixDatagram::pair().unwrap();
+        let caller = thread::current().id();
+        let lease_until = move || (thread::current().id() == caller).then_some(Nanos::ZERO);
+        start_heartbeat(daemon.into(), Duration::from_secs(1), lease_until).unwrap();
+        assert!(matches!(packets::receive(guard.as_fd(), &mut [0; 8], false), Ok((8, _))));
     }
 
     #[test]

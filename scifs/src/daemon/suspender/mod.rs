@@ -19,7 +19,7 @@ use rustix::process::Pid;
 use scifs_abi::packets;
 use scios::{Nanos, failpoint};
 
-pub use self::heartbeat::send_deadlines;
+pub use self::heartbeat::start_heartbeat;
 use self::mappers::Mappers;
 use crate::fuse::cache::Purger;
 
