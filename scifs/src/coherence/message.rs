@@ -333,6 +333,20 @@ impl Doubt {
 }
 
 impl Message {
+    /// Removes the entries of truncated or deleted segments from a report. Returns whether the whole message
+    /// concerns such a segment.
+    pub fn strip_obsolete(&mut self, mut is_obsolete: impl FnMut(PageId) -> bool) -> bool {
+        match &mut self.body {
+            Body::Report(report) | Body::Leave(report) => {
+                report.extents.retain(|entry| !is_obsolete(entry.extent.first()));
+                false
+            }
+            // Every query gets a reply, because that is what starts the next rebuild.
+            Body::ReportAck | Body::LeaveAck | Body::PageQuery | Body::PageList(_) => false,
+            _ => is_obsolete(self.page),
+        }
+    }
+
     /// Copies this message for a log. Lists are left out, because they are long and may contain file data.
     pub fn without_lists(&self) -> Self {
         let body = match &self.body {

@@ -195,6 +195,9 @@ impl Engine {
     /// leave a request hanging: its sender will eventually discard the segment too. Other segments are
     /// unaffected, because segments share no state.
     pub fn forget(&mut self, segments: RangeInclusive<SegmentId>) -> Vec<(PageId, Token)> {
+        // The driver filters only the messages that arrive from now on.
+        let is_obsolete = |page: PageId| segments.contains(&page.segment);
+        self.future_messages.retain_mut(|future| !future.message.strip_obsolete(is_obsolete));
         let segments = Segments::from(segments);
         let Roles { holder, home, registry, extents, recovery, rejoin, leave: _ } = &mut self.roles;
         home.forget(segments);

@@ -12,6 +12,7 @@ use crate::coherence::context::Config;
 use crate::coherence::ids::{MapperId, Mode, PageId, SegmentId, Token};
 use crate::coherence::input::{Effect, Fault, Input};
 use crate::coherence::limits::CROWD_COPIES;
+use crate::coherence::message::{Body, Message};
 use crate::coherence::placement::{FirstTouch, NoReplicas};
 use crate::coherence::strict::Strict;
 use crate::peers::{Epoch, Member, MemberNo, View};
@@ -93,6 +94,20 @@ fn forget_discards_only_the_given_segments() {
     assert_eq!(left, [1, 4]);
     assert_eq!(engine.homes().count(), 2);
     assert_eq!((engine.roles.extents.len(), engine.roles.registry.len()), (2, 2));
+}
+
+/// A registrar would otherwise give a forgotten extent a second home.
+#[test]
+fn forget_discards_the_messages_that_wait_for_their_epoch() {
+    let mut engine = engine_of(&[0, 1]);
+    for segment in 1..=20 {
+        let page = PageId { segment: SegmentId(segment), index: 0 };
+        let message = Message { epoch: Epoch(2), page, run: 1, body: Body::HomeLookup };
+        engine.handle(Nanos(1), Input::Message { from: MemberNo(1), message });
+    }
+    engine.forget(SegmentId(2)..=SegmentId(20));
+    let left: Vec<_> = engine.future_messages.iter().map(|future| future.message.page.segment).collect();
+    assert_eq!(left, [SegmentId(1)]);
 }
 
 #[test]

@@ -186,7 +186,9 @@ impl MessageHandler<'_, '_> {
                 return None;
             }
         };
-        if !links?.lane(self.shard_index).accept(message.epoch.0) || self.strip_obsolete(&mut message) {
+        if !links?.lane(self.shard_index).accept(message.epoch.0)
+            || message.strip_obsolete(|page| self.is_obsolete(page))
+        {
             return None;
         }
         if matches!(message.body, Body::Grant(_)) && self.files.get_or_create(message.page).is_none() {
@@ -209,19 +211,6 @@ impl MessageHandler<'_, '_> {
         if !payload.is_empty() || self.message_queues.early.push(node, message).is_err() {
             tracing::warn!(%node, "non-member exceeded the message limit; disconnecting");
             self.deferred.disconnects.push(node);
-        }
-    }
-
-    /// Removes obsolete entries from a report. Returns whether the whole message is obsolete.
-    fn strip_obsolete(&mut self, message: &mut Message) -> bool {
-        match &mut message.body {
-            Body::Report(report) | Body::Leave(report) => {
-                report.extents.retain(|entry| !self.is_obsolete(entry.extent.first()));
-                false
-            }
-            // Every query gets a reply, because that is what starts the next rebuild.
-            Body::ReportAck | Body::LeaveAck | Body::PageQuery | Body::PageList(_) => false,
-            _ => self.is_obsolete(message.page),
         }
     }
 
