@@ -8,7 +8,7 @@ use scios::Nanos;
 
 use crate::coherence::limits::RUN_PAGES_MAX;
 use crate::coherence::{Input, MapperId, Mode, PageId};
-use crate::pager::file::{File, FileTable, inode_of};
+use crate::pager::file::{File, FileTable, Run, inode_of};
 use crate::peers::Peers;
 
 /// The time, which is read on first use and then stays constant.
@@ -74,6 +74,16 @@ impl FollowUps {
 
     pub(super) fn pop(&mut self) -> Option<Input> {
         self.0.pop_front()
+    }
+
+    /// Returns whether the engine is about to learn that a mapper no longer has a page.
+    pub(super) fn has_released(&self, page: PageId, mapper: MapperId) -> bool {
+        self.0.iter().any(|input| match *input {
+            Input::Released { page: first, run, mapper: released, left: None } => {
+                released == mapper && Run { first, pages: run }.overlaps(Run::single(page))
+            }
+            _ => false,
+        })
     }
 
     /// Reports that a mapper has at most the permission `left` for a page. Adjacent pages are merged, so that
