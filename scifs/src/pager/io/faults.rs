@@ -196,9 +196,24 @@ impl PageIo {
 
     /// Records that a file was opened for writing. Blocks until its read-only pages have left the page cache,
     /// because the kernel would not report stores to them.
-    pub fn begin_writing(&self, file: &File) {
-        let is_read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
-        file.kernel().add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), is_read_only));
+    pub fn begin_writing(&self, file: &Arc<File>) {
+        file.kernel().add_writer(|| {
+            let is_read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
+            self.dispatcher.revoke_matching(segments(file.inode()), is_read_only);
+            // Releases have ignored the file since its last writer closed it. The pages that it has left in
+            // the page cache can now be dirtied again, without any fault.
+            if file.is_lazy() && self.has_cached_pages(file) {
+                self.dispatcher.shards().releases().on_cached(file);
+            }
+        });
+    }
+
+    fn has_cached_pages(&self, file: &File) -> bool {
+        let is_cache = |mapper, _| mapper == MapperId::FILE;
+        let segments = segments(file.inode());
+        self.dispatcher
+            .with_each_shard(|shard| shard.pages().find_mapped(&segments, is_cache).is_empty())
+            .contains(&false)
     }
 
     /// Revokes all pages of a file from the page cache and from processes. Blocks.

@@ -1,6 +1,5 @@
 //! Tracks this node's unacked diffs and the releases that wait for them.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,12 +38,18 @@ struct State {
     /// The releases that have not completed, by the round in which they began.
     waiting: BTreeMap<u64, Waiting>,
     /// The files with pages that the kernel may have dirtied in a shared copy.
-    cached_files: BTreeMap<u64, Arc<File>>,
+    cached_files: BTreeMap<u64, CachedFile>,
     /// The lost diffs that no request has reported. They count as unflushed, so that the next one does.
     errors: usize,
     has_ended: bool,
     /// The files with writes that were still unflushed when the membership ended.
     abandoned: BTreeSet<u64>,
+}
+
+struct CachedFile {
+    file: Arc<File>,
+    /// The latest round in which the page cache got write access.
+    round: u64,
 }
 
 struct Waiting {
@@ -78,15 +83,15 @@ impl Releases {
     /// Records that the page cache got write access to a shared copy.
     pub(crate) fn on_cached(&self, file: &Arc<File>) {
         let mut state = self.state.lock();
-        if let Entry::Vacant(entry) = state.cached_files.entry(file.inode()) {
+        let cached = CachedFile { file: Arc::clone(file), round: state.round };
+        if state.cached_files.insert(file.inode(), cached).is_none() {
             self.unflushed.fetch_add(1, Ordering::SeqCst);
-            entry.insert(Arc::clone(file));
         }
     }
 
     /// Returns the files whose dirty pages a release must have the kernel write back.
     pub(crate) fn cached_files(&self) -> Vec<Arc<File>> {
-        self.state.lock().cached_files.values().cloned().collect()
+        self.state.lock().cached_files.values().map(|cached| Arc::clone(&cached.file)).collect()
     }
 
     /// Records new diffs and returns their token.
@@ -138,8 +143,10 @@ impl Releases {
     pub(crate) fn end_scan(&self, newest: u64, closed: &[Arc<File>]) {
         let mut state = self.state.lock();
         for file in closed {
-            // A new writer may have cached pages during the scan.
-            if !file.has_writers() && state.cached_files.remove(&file.inode()).is_some() {
+            // A new writer may have dirtied pages during the scan, and may even have closed the file again.
+            let is_unused = state.cached_files.get(&file.inode()).is_some_and(|cached| cached.round < newest);
+            if is_unused && !file.has_writers() {
+                state.cached_files.remove(&file.inode());
                 self.unflushed.fetch_sub(1, Ordering::SeqCst);
             }
         }

@@ -59,6 +59,20 @@ fn state(node: &Node, page: u32) -> Option<PageState> {
     node.with_shard(page, |shard| shard.engine().unwrap().page(page).map(|view| view.state))
 }
 
+/// The page stays in the page cache while the file is closed, so the store causes no fault.
+#[test]
+fn release_covers_a_page_that_was_cached_before_the_file_was_opened_again() {
+    let cluster = cluster(2, 1);
+    let [reader, writer] = [0, 1].map(|index| &cluster.nodes[index]);
+    assert_eq!(load(writer, 0), [0]);
+    writer.file(LAZY).kernel().end_writing();
+    release(writer);
+    writer.open(LAZY);
+    store(writer, 0, 0, 7);
+    release(writer);
+    assert_eq!(reader.read(LAZY, 0, 1).unwrap(), [7]);
+}
+
 /// The reader runs as soon as it has its mapping. If it could store, the twin would hide that from all diffs.
 #[test]
 fn read_fault_gets_no_write_access_from_a_write_fault_that_has_no_twin_yet() {
