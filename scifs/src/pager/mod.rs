@@ -58,7 +58,7 @@ pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{
     CacheTraffic, CachedSize, Doubts, Extent, Fences, FencingToken, File, FileConsistency, FileFrames,
-    FileTable, Generations, KernelState, LocalExtension, PageMask, RaisedDoubts, Run,
+    FileTable, Generations, KernelState, LocalExtension, PageMask, RaisedDoubts, Run, StaleRanges,
 };
 pub(crate) use file::{MruList, generation_of, inode_of, segment};
 pub(crate) use host::NoProcesses;

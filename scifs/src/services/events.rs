@@ -19,7 +19,7 @@ use super::state::NodeState;
 use crate::namespace::{
     Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Observer, Query, QueryResult, Resizer,
 };
-use crate::pager::{File, FileTable};
+use crate::pager::{File, FileTable, StaleRanges};
 
 /// An input of the event thread.
 pub(super) enum Message {
@@ -272,8 +272,12 @@ impl EventLoop {
     ) {
         services.pager.apply_layout(&file, layout, index, size);
         // This includes pages made stale by a refresh that overtook the event.
-        let stale = file.generations().take_stale_ranges();
-        self.frontend.on_resize(file, stale, Resizer::Truncation, done);
+        let StaleRanges { ranges, in_progress } = file.generations().take_stale_ranges();
+        let on_invalidated = move || {
+            drop(in_progress);
+            done();
+        };
+        self.frontend.on_resize(file, ranges, Resizer::Truncation, Box::new(on_invalidated));
     }
 
     fn delete(&self, services: &Services, inode: Inode) {

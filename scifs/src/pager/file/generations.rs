@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use scios::memory::{Memory, MetadataCharge};
@@ -43,6 +44,16 @@ pub(super) struct GenerationMap {
     stale_ranges: Vec<(u32, u32)>,
     /// The file had frames when `stale_ranges` grew, so the page cache may really hold stale pages.
     has_stale_cache: bool,
+    /// Alive while ranges that have been taken are being invalidated.
+    invalidation: Weak<()>,
+}
+
+/// Inclusive ranges of stale pages, which must be invalidated in the page cache.
+#[derive(Debug)]
+pub struct StaleRanges {
+    pub ranges: Vec<(u32, u32)>,
+    /// This must not be dropped until the invalidation has ended.
+    pub in_progress: Arc<()>,
 }
 
 impl Generations {
@@ -127,11 +138,18 @@ impl Generations {
         runs
     }
 
-    /// Drains the inclusive ranges of stale pages that the caller must invalidate in the page cache.
-    pub fn take_stale_ranges(&self) -> Vec<(u32, u32)> {
+    pub fn take_stale_ranges(&self) -> StaleRanges {
         let mut map = self.map.write();
         map.has_stale_cache = false;
-        std::mem::take(&mut map.stale_ranges)
+        let in_progress = map.invalidation.upgrade().unwrap_or_default();
+        map.invalidation = Arc::downgrade(&in_progress);
+        StaleRanges { ranges: std::mem::take(&mut map.stale_ranges), in_progress }
+    }
+
+    /// Returns false if the page cache is certain to have only current pages.
+    pub(in crate::pager) fn may_cache_stale_pages(&self) -> bool {
+        let map = self.lock();
+        map.has_stale_cache || !map.newer.is_empty() || map.invalidation.strong_count() > 0
     }
 
     pub(super) fn has_stale_cache(&self) -> bool {

@@ -29,7 +29,7 @@ pub use doubts::{Doubts, RaisedDoubts};
 pub use fence::{Fences, FencingToken};
 pub use frames::FileFrames;
 pub(super) use frames::{FrameList, LayoutChange};
-pub use generations::Generations;
+pub use generations::{Generations, StaleRanges};
 pub use kernel::{CacheTraffic, KernelState};
 pub(crate) use mru::MruList;
 pub(super) use page_set::PageSet;

@@ -7,6 +7,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 use super::kernel::TIMEOUT;
+use crate::namespace::{Layout, Piece};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -51,6 +52,28 @@ fn long_grants_never_tear_a_page_or_bring_back_an_old_one() {
             published.store(round, Ordering::SeqCst);
         }
     });
+}
+
+/// The kernel may still have a dirty stale page, whose writeback would otherwise end up in its successor.
+#[test]
+fn no_page_is_prefilled_for_writing_until_the_stale_ones_are_invalidated() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let node = &cluster.nodes[0];
+    let file = node.file(7);
+    node.open(7);
+    node.increment(7, 3);
+    node.pager.apply_layout(&file, &Layout::new(&[Piece { first_page: 0, generation: 1 }]), 1, 8 * PAGE);
+    node.write(7, 0, &[0; 8 * PAGE_BYTES]).unwrap();
+    let run = file.generations().run(0, 7);
+    let is_granted = || node.with_shard(run.first, |shard| shard.grant_prefill(&file, run)).is_some();
+
+    assert!(!is_granted());
+    let stale = file.generations().take_stale_ranges();
+    assert!(!is_granted());
+    node.kernel.shrink(7, 3);
+    drop(stale);
+    assert!(is_granted());
+    assert_eq!(node.load(7, 3), 0);
 }
 
 #[test]
