@@ -7,6 +7,7 @@
 //! - [`auth`]: peer authentication and encryption.
 //! - [`memory`]: shareable memory regions and the node's frame budget.
 //! - [`timer`]: deadlines and background tasks.
+//! - [`sync`], [`simulation`]: locks and threads whose order a test can decide.
 //! - [`priority`]: real-time scheduling for the threads that move pages.
 //! - [`metrics`], [`logging`]: observability.
 //! - [`failpoint`]: lets tests expel a node without waiting for the failure timeout.
@@ -23,6 +24,8 @@ pub mod metrics;
 pub mod node;
 pub mod priority;
 pub mod rpc;
+pub mod simulation;
+pub mod sync;
 #[cfg(test)]
 mod testing;
 pub mod time;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::simulation;
+
 /// Nanoseconds since an arbitrary origin. Monotonic on one node, but not comparable between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Nanos(pub u64);
@@ -23,8 +25,17 @@ impl Nanos {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
+    /// Returns the time since a reading of [`Self::monotonic`].
+    pub fn elapsed(self) -> Duration {
+        Self::monotonic().since(self)
+    }
+
     /// Reads `CLOCK_BOOTTIME`, which advances during suspend, so that a suspended node's leases expire.
+    /// A [simulation](crate::simulation) supplies its own clock.
     pub fn monotonic() -> Self {
+        if let Some(now) = simulation::with_scheduler(|scheduler| scheduler.now()) {
+            return now;
+        }
         let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Self((t.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(t.tv_nsec as u64))
             + crate::failpoint::skipped_time()

@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use thiserror::Error;
+
+use crate::sync::{Condvar, Mutex};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -232,7 +233,7 @@ impl Shared {
 
     fn spawn(self: &Arc<Self>) -> std::io::Result<JoinHandle<()>> {
         let pool = Arc::clone(self);
-        thread::Builder::new().name(self.name.clone()).spawn(move || pool.work())
+        crate::sync::spawn(&self.name, move || pool.work())
     }
 
     fn work(self: &Arc<Self>) {

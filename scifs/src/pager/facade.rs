@@ -18,6 +18,7 @@ use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
 use super::membership::{LeaseGate, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::Metrics;
+use super::mutation::{Mutated, Mutation};
 use super::query::{CapacityReporter, Queries};
 use super::reclaim::Reclaimer;
 use super::replicas::ReplicaPages;
@@ -42,6 +43,8 @@ pub struct PagerConfig {
     pub hold_min: Duration,
     /// How long requests wait while this node has no lease.
     pub isolation_timeout: Duration,
+    /// Has an effect only with the `mutations` feature.
+    pub mutation: Option<Mutation>,
 }
 
 impl fmt::Debug for PagerConfig {
@@ -60,6 +63,7 @@ impl PagerConfig {
             replicas: Arc::new(NoReplicas),
             hold_min: HOLD_MIN,
             isolation_timeout: ISOLATION_TIMEOUT,
+            mutation: None,
         }
     }
 }
@@ -84,14 +88,15 @@ pub struct Pager {
 impl Pager {
     /// Creates a pager and registers it with the RPC endpoint, which must not have been started yet.
     pub fn new(config: PagerConfig) -> Result<Arc<Self>, MemoryError> {
-        let PagerConfig { peers, files, cache, processes, replicas, hold_min, isolation_timeout } = config;
+        let PagerConfig { peers, files, cache, processes, replicas, hold_min, isolation_timeout, mutation } =
+            config;
         let membership = peers.membership();
         let clock = peers.rpc().fabric();
         let memory = files.memory();
         let free = Arc::new(FreeMemory::default());
         let queue = Arc::new(ReclaimQueue::default());
         let metrics = Arc::new(Metrics::default());
-        let shards = Arc::new(Shards::new(&files, &peers, &processes, &queue, &metrics)?);
+        let shards = Arc::new(Shards::new(&files, &peers, &processes, &queue, &metrics, Mutated(mutation))?);
         let engine_config = Arc::new(Config {
             hold_min,
             crowd_copies: CROWD_COPIES,
@@ -103,7 +108,7 @@ impl Pager {
             mutation: None,
         });
 
-        let admission = Arc::new(Admission::new(&shards, memory, &free, &queue, clock));
+        let admission = Arc::new(Admission::new(&shards, memory, &free, &queue));
         let cache_revoker = Arc::new(CacheRevoker::new(&shards, &files, &cache, &metrics));
         let process_revoker = ProcessRevoker::new(&shards, &processes);
         let dispatcher =

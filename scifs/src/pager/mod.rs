@@ -31,7 +31,7 @@
 //! - `request`: the state of in-flight requests.
 //! - `host`: the traits through which the pager calls the rest of the daemon.
 //! - `file`: the size, generations, frames and consistency of each file.
-//! - `error`, `limits`, `metrics`.
+//! - `error`, `limits`, `metrics`, `mutation`.
 
 mod dispatch;
 mod error;
@@ -43,6 +43,7 @@ mod limits;
 mod membership;
 mod memory;
 mod metrics;
+mod mutation;
 mod net;
 mod query;
 mod reclaim;
@@ -58,15 +59,16 @@ pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{
     CacheTraffic, CachedSize, Doubts, Extent, Fences, FencingToken, File, FileConsistency, FileFrames,
-    FileTable, Generations, KernelState, LocalExtension, PageMask, RaisedDoubts, Run, StaleRanges,
+    FileTable, Generations, KernelState, LocalExtension, PageMask, RaisedDoubts, Run, StaleRanges, segment,
 };
-pub(crate) use file::{MruList, generation_of, inode_of, segment};
+pub(crate) use file::{MruList, generation_of, inode_of};
 pub(crate) use host::NoProcesses;
 pub use host::{KernelCache, PrefillGrant, PrefillPages, ProcessMappings};
 pub use io::{PageIo, PrefetchExecutor, PrefetchRange};
 pub(crate) use limits::PREFILL_PAGES_MAX;
 pub use membership::{Lifecycle, RetainedPages};
 pub use memory::FreeMemory;
+pub use mutation::Mutation;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
 pub use replicas::ReplicaPages;
 pub use request::{

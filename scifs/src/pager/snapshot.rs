@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use scios::memory::Memory;
+use scios::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::dispatch::Dispatcher;
@@ -70,7 +70,7 @@ impl Snapshot {
             if !proceed() {
                 return false;
             }
-            std::thread::sleep(SNAPSHOT_POLL_INTERVAL);
+            scios::sync::sleep(SNAPSHOT_POLL_INTERVAL);
         }
         true
     }
@@ -103,7 +103,7 @@ impl Snapshot {
             if !proceed() {
                 return false;
             }
-            std::thread::sleep(SNAPSHOT_POLL_INTERVAL);
+            scios::sync::sleep(SNAPSHOT_POLL_INTERVAL);
         }
         self.dispatcher.release_and_wait().is_ok()
     }

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use parking_lot::Mutex;
 use scios::NodeId;
 use scios::rpc::{EarlyMessages, Message};
+use scios::sync::Mutex;
 
 use super::limits::EARLY_MESSAGES_MAX;
 use super::links::Peers;

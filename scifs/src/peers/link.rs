@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
 use scios::rpc::{CallError, PeerLoad, Rpc, SendOrder};
+use scios::sync::{Mutex, MutexGuard};
 use scios::verbs::OneSided;
 use scios::{Nanos, NodeId};
 

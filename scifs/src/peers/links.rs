@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use scios::rpc::codec::{Message, Request};
 use scios::rpc::{CallError, Listener, RetryPolicy, Rpc, SendOrder};
+use scios::sync::RwLock;
 use scios::verbs::DownReason;
 use scios::{Nanos, NodeId};
 

@@ -6,12 +6,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::MemoryError;
 use crate::limits::{EVICTIONS_MAX, PAGE_BYTES, RESERVE_FRAMES_MAX, RESERVE_SHARE};
 use crate::metrics::{Counter, Registry};
+use crate::sync::{Mutex, RwLock};
 
 /// Whether a reservation may use the emergency reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

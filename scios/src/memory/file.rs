@@ -12,6 +12,7 @@ use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use super::MemoryError;
 use super::huge_tmpfs::{HugeTmpfs, NoHugeFolios, allocate_and_split};
 use crate::limits::{HUGE_FOLIO_BYTES, MEMFD_START, PAGE_BYTES, SEGMENT_BYTES_MAX};
+use crate::simulation;
 
 /// Empty pipes, which pin pages while [`MemoryFile::take`] punches them. Each is in use only for microseconds.
 static SPARE_PIPES: Mutex<Vec<(OwnedFd, OwnedFd)>> = Mutex::new(Vec::new());
@@ -56,7 +57,9 @@ impl MemoryFile {
     /// Creates the file of a segment, with support for huge folios if this process can have them.
     pub(super) fn for_segment(name: &str) -> Result<Self, MemoryError> {
         let bytes = SEGMENT_BYTES_MAX;
-        let Ok(tmpfs) = &*TMPFS else { return Self::new(name, MEMFD_START, bytes) };
+        // Whether the kernel has a huge folio depends on the whole machine, so a simulation could not be repeated.
+        let tmpfs = if simulation::is_active() { None } else { TMPFS.as_ref().ok() };
+        let Some(tmpfs) = tmpfs else { return Self::new(name, MEMFD_START, bytes) };
         let file = tmpfs
             .create(name, MEMFD_START + bytes)
             .map_err(|source| MemoryError::Create { bytes, source })?;
@@ -222,6 +225,7 @@ impl MemoryFile {
     }
 
     fn punch_at(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
+        simulation::with_scheduler(|scheduler| scheduler.before_punch(self.as_fd(), offset..offset + bytes));
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         rustix::fs::fallocate(&self.fd, flags, offset, bytes).map_err(|source| MemoryError::Punch {
             offset,

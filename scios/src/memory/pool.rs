@@ -8,13 +8,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
-use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::{Region, RegionSlice};
+use crate::Nanos;
 use crate::limits::{FREE_FRAME_RETENTION, PAGE_BYTES};
+use crate::sync::Mutex;
 
 /// A page-to-frame map up to this capacity never shrinks, so that a migrating page causes no reallocation.
 const MAP_CAPACITY_KEPT: usize = 16;
@@ -47,11 +47,11 @@ struct FreeList {
     loans: Vec<(Range<u32>, Vec<u32>)>,
     /// The minimum length of `warm` in the current period, which is how many frames went unused.
     low_watermark: usize,
-    period_start: Instant,
+    period_start: Nanos,
 }
 
 impl FreeList {
-    fn new(count: u32, period_start: Instant) -> Self {
+    fn new(count: u32, period_start: Nanos) -> Self {
         Self {
             warm: Vec::new(),
             unsorted: 0,
@@ -67,12 +67,12 @@ impl FreeList {
         }
     }
 
-    fn is_due(&self, now: Instant) -> bool {
-        now.duration_since(self.period_start) >= FREE_FRAME_RETENTION
+    fn is_due(&self, now: Nanos) -> bool {
+        now.since(self.period_start) >= FREE_FRAME_RETENTION
     }
 
     /// Removes the warm frames that exceed the `free` budget or went unused for a whole period.
-    fn trim(&mut self, free: u64, now: Instant) -> Vec<u32> {
+    fn trim(&mut self, free: u64, now: Nanos) -> Vec<u32> {
         let surplus = self.warm.len().saturating_sub(usize::try_from(free).unwrap_or(usize::MAX));
         let is_due = self.is_due(now);
         let low_watermark = if is_due { self.low_watermark } else { 0 };
@@ -150,7 +150,7 @@ impl FramePool {
         let count = u32::try_from(frames).unwrap_or(u32::MAX);
         let region = Region::private(u64::from(count) * PAGE_BYTES as u64);
         let region = region.inspect_err(|error| tracing::info!(%error, "frame pool disabled")).ok()?;
-        Some(Arc::new(Self { region, frames: Mutex::new(FreeList::new(count, Instant::now())) }))
+        Some(Arc::new(Self { region, frames: Mutex::new(FreeList::new(count, Nanos::monotonic())) }))
     }
 
     /// Defers the reuse of freed frames until the guard is dropped.
@@ -161,12 +161,12 @@ impl FramePool {
     /// Returns whether `trim` has work to do, given `free` frames left in the budget.
     pub(super) fn needs_trim(&self, free: u64) -> bool {
         let frames = self.frames.lock();
-        frames.warm.len() as u64 > free || !frames.warm.is_empty() && frames.is_due(Instant::now())
+        frames.warm.len() as u64 > free || !frames.warm.is_empty() && frames.is_due(Nanos::monotonic())
     }
 
     /// Returns excess memory to the kernel. May be slow.
     pub(super) fn trim(&self, free: u64) {
-        let mut trimmed = self.frames.lock().trim(free, Instant::now());
+        let mut trimmed = self.frames.lock().trim(free, Nanos::monotonic());
         trimmed.sort_unstable();
         for run in trimmed.chunk_by(|a, b| a + 1 == *b) {
             let offset = run.first().map_or(0, |first| u64::from(*first) * PAGE_BYTES as u64);
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn frequent_trims_do_not_postpone_freeing_unused_frames() {
-        let begin = Instant::now();
+        let begin = Nanos::monotonic();
         let mut frames = FreeList::new(8, begin);
         frames.allocate(&[0, 1, 2, 3], |_, _| {});
         for frame in 0..4 {

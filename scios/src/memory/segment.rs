@@ -7,8 +7,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use super::budget::{Budget, Priority, retry_with_eviction};
 use super::file::MemoryFile;
 use super::pool::PooledPages;
@@ -18,6 +16,7 @@ use super::{Memory, MemoryError, RegionSlice};
 use crate::limits::{
     CLOSE_STEP_PAGES_MAX, HUGE_FOLIO_PAGES, MEMFD_START, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX,
 };
+use crate::sync::{Mutex, MutexGuard};
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
 

@@ -9,9 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Instant;
 
-use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
@@ -19,11 +17,13 @@ use twox_hash::XxHash3_64;
 
 use super::budget::{Budget, MetadataCharge};
 use super::resident::ResidentSet;
+use crate::Nanos;
 use crate::limits::{
     PAGE_BYTES, SPILL_BLOCK_HEAP_BYTES, SPILL_BUDGET_FACTOR, SPILL_PUNCH_RUNS_MAX, SPILL_SPARE_SLOTS,
     SPILL_TRIM_INTERVAL,
 };
 use crate::metrics::{Counter, Registry};
+use crate::sync::Mutex;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 const SLOTS_MAX: u64 = 1 << 32;
@@ -63,7 +63,7 @@ struct Slots {
     end: u64,
     /// The free pages of the file system at the last trim, less those used since.
     disk_free: u64,
-    trimmed_at: Option<Instant>,
+    trimmed_at: Option<Nanos>,
     /// The last write failed, and that has been logged.
     is_failing: bool,
 }
@@ -250,7 +250,7 @@ impl SpillFile {
         let free = rustix::fs::fstatvfs(&self.file).map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize));
         let mut slots = self.slots.lock();
         slots.disk_free = free / PAGE;
-        slots.trimmed_at = Some(Instant::now());
+        slots.trimmed_at = Some(Nanos::monotonic());
     }
 }
 

@@ -7,10 +7,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Mutex, RwLock};
-
 use super::file::MemoryFile;
 use super::{MemoryError, Region};
+use crate::sync::{Mutex, RwLock};
 
 /// The windows of one file.
 #[derive(Debug)]

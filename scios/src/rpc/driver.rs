@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use parking_lot::{Mutex, RwLock};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 mod call;
@@ -28,6 +27,7 @@ use super::listener::Listener;
 use super::session;
 use crate::limits::RPC_DEADLINE_MAX_MS;
 use crate::metrics::Registry;
+use crate::sync::{Mutex, RwLock};
 use crate::verbs::{DownReason, Event, Fabric, FabricError, Handler};
 use crate::{Epoch, Nanos, NodeId};
 use metrics::{Metrics, Waiter};

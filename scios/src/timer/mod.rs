@@ -15,7 +15,9 @@ mod alarm;
 mod task;
 mod timers;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::Nanos;
 
 pub use alarm::Alarm;
 pub use task::Task;
@@ -24,12 +26,12 @@ pub use timers::Timers;
 /// Checks `condition` at once and then every `interval`, until it holds or `timeout` has passed. Returns
 /// whether it held.
 pub fn poll_until(interval: Duration, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let start = Instant::now();
+    let start = Nanos::monotonic();
     while !condition() {
         if start.elapsed() >= timeout {
             return false;
         }
-        std::thread::sleep(interval);
+        crate::sync::sleep(interval);
     }
     true
 }

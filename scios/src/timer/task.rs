@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use crate::sync::{Condvar, Mutex};
 
 /// Runs a job that may block, on a thread of its own. Runs never overlap, and all requests that arrive during one
 /// share the next.
@@ -45,7 +45,7 @@ impl Task {
                 job();
             }
         };
-        *self.thread.lock() = Some(std::thread::Builder::new().name(name.into()).spawn(run)?);
+        *self.thread.lock() = Some(crate::sync::spawn(name, run)?);
         Ok(())
     }
 
@@ -84,7 +84,7 @@ impl Shared {
         state.is_running = false;
         let is_idle = |state: &mut State| !state.is_requested && !state.is_stopped;
         match interval {
-            Some(interval) => _ = self.changed.wait_while_for(&mut state, is_idle, interval),
+            Some(interval) => self.changed.wait_while_for(&mut state, is_idle, interval),
             None => self.changed.wait_while(&mut state, is_idle),
         }
         state.is_requested = false;

@@ -5,8 +5,7 @@ use std::fmt;
 use std::num::NonZero;
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
-
+use crate::sync::{Condvar, Mutex};
 use crate::{Nanos, failpoint};
 
 /// The kernel's default timer slack of 50 µs is about as long as the shortest timers.
@@ -42,7 +41,7 @@ impl<K: Copy + Ord + Send + 'static> Timers<K> {
                 on_expiry(key);
             }
         };
-        if let Err(error) = std::thread::Builder::new().name(name.into()).spawn(run) {
+        if let Err(error) = crate::sync::spawn(name, run) {
             tracing::error!(%error, "failed to start the {name} thread; its timers will not expire");
         }
         Self { shared }

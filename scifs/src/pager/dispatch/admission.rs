@@ -5,12 +5,10 @@
 //! by fetching the page for reading.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use scios::Nanos;
 use scios::limits::{HUGE_FOLIO_BYTES, HUGE_FOLIO_PAGES, PAGE_BYTES};
 use scios::memory::{Memory, next_huge_folio};
-use scios::verbs::Fabric;
 
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
@@ -25,7 +23,6 @@ pub(crate) struct Admission {
     memory: Arc<Memory>,
     free: Arc<FreeMemory>,
     queue: Arc<ReclaimQueue>,
-    clock: Arc<dyn Fabric>,
 }
 
 impl Admission {
@@ -34,14 +31,12 @@ impl Admission {
         memory: &Arc<Memory>,
         free: &Arc<FreeMemory>,
         queue: &Arc<ReclaimQueue>,
-        clock: &Arc<dyn Fabric>,
     ) -> Self {
         Self {
             shards: Arc::clone(shards),
             memory: Arc::clone(memory),
             free: Arc::clone(free),
             queue: Arc::clone(queue),
-            clock: Arc::clone(clock),
         }
     }
 
@@ -76,7 +71,7 @@ impl Admission {
         if self.reserve_frame(&fault.file, page, mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));
         } else {
-            self.park(page, mode, self.to_instant(fault.started_at), PageRequest::Cache(fault), deferred);
+            self.park(page, mode, fault.started_at, PageRequest::Cache(fault), deferred);
         }
     }
 
@@ -85,8 +80,7 @@ impl Admission {
         if self.reserve_frame(&fault.file, page, fault.mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_process_fault(page, fault));
         } else {
-            let started_at = self.to_instant(fault.started_at);
-            self.park(page, fault.mode, started_at, PageRequest::Process(fault), deferred);
+            self.park(page, fault.mode, fault.started_at, PageRequest::Process(fault), deferred);
         }
     }
 
@@ -118,7 +112,7 @@ impl Admission {
     }
 
     /// Returns whether waiting for reclaim is unlikely to help a write.
-    fn is_hole_check_due(&self, started_at: Instant) -> bool {
+    fn is_hole_check_due(&self, started_at: Nanos) -> bool {
         started_at.elapsed() >= HOLE_CHECK_DELAY
             || self.shards.local_member().is_some_and(|me| !self.free.others_have_room(me.0))
     }
@@ -138,10 +132,10 @@ impl Admission {
     /// Lets reclaim catch up with the spilled pages that other members request, for which no frames are
     /// reserved. Blocks, but only briefly, because reclaim may depend on one of them.
     pub(super) fn wait_until_not_overdrawn(&self) {
-        let start = Instant::now();
+        let start = Nanos::monotonic();
         while self.memory.status().free_bytes == 0 && start.elapsed() < SPILL_LOAD_DELAY_MAX {
             self.queue.request_pass();
-            std::thread::sleep(PASS_INTERVAL);
+            scios::sync::sleep(PASS_INTERVAL);
         }
     }
 
@@ -220,7 +214,7 @@ impl Admission {
         &self,
         page: PageId,
         mut mode: Mode,
-        started_at: Instant,
+        started_at: Nanos,
         request: PageRequest,
         deferred: &mut DeferredActions,
     ) {
@@ -239,12 +233,6 @@ impl Admission {
         if let Some(rejected) = self.queue.park(Parked::new(page, mode, started_at, may_exist, request)) {
             deferred.fail(rejected, PagerError::Full);
         }
-    }
-
-    /// Converts a past time on the fabric's clock.
-    fn to_instant(&self, time: Nanos) -> Instant {
-        let now = Instant::now();
-        now.checked_sub(self.clock.now().since(time)).unwrap_or(now)
     }
 }
 

@@ -1,7 +1,7 @@
 //! A single-threaded worker pool that runs jobs in FIFO order and can be stopped without blocking.
 
-use parking_lot::Mutex;
 use scios::WorkerPool;
+use scios::sync::Mutex;
 
 pub(crate) struct BackgroundThread(Mutex<Option<WorkerPool>>);
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use scios::limits::PAGE_BYTES;
+use scios::sync::{Condvar, Mutex};
 use smallvec::SmallVec;
 
 use crate::coherence::PageId;

@@ -3,6 +3,8 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use scios::sync::wait_for_reply;
+
 use super::Dispatcher;
 use crate::coherence::Input;
 use crate::pager::error::PagerError;
@@ -29,9 +31,8 @@ impl Dispatcher {
         if self.shards.releases().count() == 0 {
             return Ok(());
         }
-        let (sender, receiver) = crossbeam_channel::bounded(1);
-        self.release(Release::Internal(Box::new(move || _ = sender.send(()))));
-        receiver.recv().map_err(|_| PagerError::MembershipEnded)
+        wait_for_reply(|reply| self.release(Release::Internal(Box::new(|| reply.send(())))))
+            .ok_or(PagerError::MembershipEnded)
     }
 
     /// Sends the diffs before a barrier early, if that is likely to pay. Returns whether any are waiting.

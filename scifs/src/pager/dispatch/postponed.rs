@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
+use scios::sync::Mutex;
 
 pub(super) type Job = Box<dyn FnOnce() + Send>;
 

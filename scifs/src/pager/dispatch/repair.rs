@@ -61,7 +61,7 @@ impl Dispatcher {
             if is_complete || query.0.is_empty() {
                 return Some(copies);
             }
-            std::thread::sleep(QUERY_RETRY_DELAY);
+            scios::sync::sleep(QUERY_RETRY_DELAY);
         }
     }
 

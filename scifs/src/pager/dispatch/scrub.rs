@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use scios::sync::Mutex;
+
 use scifs_control::reports::damage::ScrubProgress;
 
 use super::Dispatcher;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, RwLock};
+use scios::sync::{Mutex, RwLock};
 
 use super::pins::{PinRun, Pins};
 use crate::pager::error::PagerError;

@@ -3,10 +3,9 @@
 //! A file keeps its pages for about a second after it has lost its last name and its last descriptor. A
 //! program that deletes one file to make room for the next must not find the cluster full meanwhile.
 
-use std::time::Instant;
-
-use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
+use scios::Nanos;
+use scios::sync::Mutex;
 
 use crate::pager::limits::FREED_MEMORY_DELAY;
 
@@ -18,7 +17,7 @@ struct State {
     /// The files that have no name. That includes open ones, because the daemon hears of a close only after
     /// the call has returned.
     orphans: FxHashSet<u64>,
-    last_discard: Option<Instant>,
+    last_discard: Option<Nanos>,
 }
 
 impl Deletions {
@@ -30,7 +29,7 @@ impl Deletions {
     pub fn on_discarded(&self, inode: u64) {
         let mut state = self.0.lock();
         if state.orphans.remove(&inode) {
-            state.last_discard = Some(Instant::now());
+            state.last_discard = Some(Nanos::monotonic());
         }
     }
 

@@ -10,9 +10,9 @@
 use std::fmt;
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
-use parking_lot::RwLockReadGuard;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, RegionSlice, SegmentMemory};
+use scios::sync::RwLockReadGuard;
 use smallvec::SmallVec;
 
 use super::generations::{GenerationMap, Generations};

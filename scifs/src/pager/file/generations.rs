@@ -10,8 +10,8 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{RwLock, RwLockReadGuard};
 use scios::memory::{Memory, MetadataCharge};
+use scios::sync::{RwLock, RwLockReadGuard};
 
 use super::run::Run;
 use super::segment::{generation_of, page_range, segment};

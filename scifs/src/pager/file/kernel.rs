@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use scios::sync::{Mutex, RwLock, RwLockWriteGuard};
 
 use crate::coherence::Mode;
 use crate::pager::limits::INLINE_REVOCATION_TIMEOUT;

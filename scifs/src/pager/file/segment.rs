@@ -19,7 +19,7 @@ pub(crate) const ALL_SEGMENTS: RangeInclusive<SegmentId> = SegmentId(0)..=Segmen
 const GENERATION_BITS: u32 = 24;
 const GENERATION_MAX: u32 = (1 << GENERATION_BITS) - 1;
 
-pub(crate) fn segment(inode: u64, generation: u32) -> SegmentId {
+pub fn segment(inode: u64, generation: u32) -> SegmentId {
     SegmentId(inode << GENERATION_BITS | u64::from(generation))
 }
 

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
+use scios::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub struct CachedSize {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
+use scios::sync::Mutex;
 
 pub(super) struct SparseMap<K, V> {
     len: AtomicUsize,

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
 use scios::memory::{Memory, SegmentMemory};
+use scios::sync::{Mutex, MutexGuard};
 
 use super::consistency::FileConsistency;
 use super::doubts::Doubts;

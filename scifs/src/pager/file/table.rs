@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
 use rustc_hash::FxHashSet;
 use rustix::process::{Resource, getrlimit};
 use scios::memory::Memory;
+use scios::sync::RwLock;
 
 use super::deletions::Deletions;
 use super::state::File;

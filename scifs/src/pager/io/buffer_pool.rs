@@ -1,6 +1,6 @@
 //! A pool of buffers for large reads, which avoids mapping, zeroing and unmapping memory for each read.
 
-use parking_lot::Mutex;
+use scios::sync::Mutex;
 
 use crate::pager::limits::{BUFFER_BYTES, POOLED_BUFFERS_MAX};
 

@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use scios::limits::HUGE_FOLIO_PAGES;
 use scios::memory::next_huge_folio;
+use scios::sync::Mutex;
 
 use super::PageIo;
 use crate::coherence::Mode;

@@ -5,10 +5,9 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::Instant;
 
-use scios::NodeId;
 use scios::limits::PAGE_BYTES;
+use scios::{Nanos, NodeId};
 
 use crate::coherence::{HandoverState, Input, MemberNo, PageId};
 use crate::pager::dispatch::Dispatcher;
@@ -24,7 +23,7 @@ use crate::peers::Peers;
 #[derive(Clone, Copy)]
 struct Offer {
     page: PageId,
-    sent_at: Instant,
+    sent_at: Nanos,
     retries: usize,
 }
 
@@ -54,7 +53,7 @@ impl<'a> Handover<'a> {
 
     /// Performs the handover. See `Lifecycle::hand_over`.
     pub(crate) fn run(mut self) -> Option<u64> {
-        let start = Instant::now();
+        let start = Nanos::monotonic();
         self.dispatcher.with_each_shard(|shard| shard.input(Input::Leave));
         let completed_in = self.drain_and_close();
         if completed_in.is_some() {
@@ -69,7 +68,7 @@ impl<'a> Handover<'a> {
     fn drain_and_close(&mut self) -> Option<u64> {
         let mut pause = HANDOVER_POLL_INTERVAL;
         while (self.proceed)(0) {
-            let start = Instant::now();
+            let start = Nanos::monotonic();
             // Shards apply a view in order, so all have reached the epoch of the last one.
             let epoch = self.dispatcher.shards().inspect(SHARDS - 1, |engine| engine.epoch().0)?;
             if self.move_pages()? > 0 {
@@ -79,7 +78,7 @@ impl<'a> Handover<'a> {
                 return Some(epoch);
             }
             // An unresponsive member either recovers or is expelled, so this needs no timeout.
-            std::thread::sleep(pause.max(start.elapsed()));
+            scios::sync::sleep(pause.max(start.elapsed()));
             pause = (pause * 2).min(HANDOVER_RETRY_AFTER);
         }
         None
@@ -120,13 +119,13 @@ impl<'a> Handover<'a> {
 
     /// Waits until at most `limit` pages are in flight. Returns `None` on a stall or cancellation.
     fn wait_for_window(&mut self, limit: usize) -> Option<()> {
-        let mut last_progress = Instant::now();
+        let mut last_progress = Nanos::monotonic();
         let mut pause = HANDOVER_POLL_INTERVAL;
         while self.in_flight.len() > limit {
-            std::thread::sleep(pause);
+            scios::sync::sleep(pause);
             let accepted = self.remove_accepted();
             if accepted > 0 {
-                last_progress = Instant::now();
+                last_progress = Nanos::monotonic();
                 pause = HANDOVER_POLL_INTERVAL;
             } else {
                 pause = (pause * 2).min(HANDOVER_RETRY_AFTER);
@@ -211,7 +210,7 @@ impl<'a> Handover<'a> {
 
     fn offer(&mut self, pages: &[PageId], retries: usize) {
         let dispatcher = self.dispatcher;
-        let sent_at = Instant::now();
+        let sent_at = Nanos::monotonic();
         dispatcher.run(|deferred| {
             for run in message_runs(pages) {
                 let to = self.choose_recipient(run.pages.into(), retries);

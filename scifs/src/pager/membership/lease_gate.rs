@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use scios::Nanos;
+use scios::sync::Mutex;
 use scios::verbs::Fabric;
 
 use crate::peers::Membership;

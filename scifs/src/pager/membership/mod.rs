@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
+use scios::sync::Mutex;
 use scios::{Nanos, NodeId};
 
 use self::handover::Handover;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use scios::limits::PAGE_BYTES;
 use scios::memory::SpillStatus;
+use scios::sync::Mutex;
 
 use super::watermarks::{high_watermark, read_reserve};
 use crate::coherence::limits::EXTENT_PAGES;

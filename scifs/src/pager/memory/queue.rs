@@ -3,10 +3,11 @@
 //! Its lock is a leaf, so any layer may signal the queue, even under a shard lock.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use scios::Nanos;
 use scios::memory::{Evictor, Memory};
+use scios::sync::{Condvar, Mutex};
 
 use super::watermarks::high_watermark;
 use crate::coherence::{Mode, PageId};
@@ -41,9 +42,9 @@ pub(crate) enum Progress {
 
 /// A request that waits for memory.
 pub(crate) struct Parked {
-    parked_at: Instant,
+    parked_at: Nanos,
     /// The start of the overall timeout. A request can be parked several times.
-    pub(crate) started_at: Instant,
+    pub(crate) started_at: Nanos,
     pub(crate) page: PageId,
     pub(crate) mode: Mode,
     /// The request is a write, and this node does not know whether the page is a hole.
@@ -55,11 +56,11 @@ impl Parked {
     pub(crate) fn new(
         page: PageId,
         mode: Mode,
-        started_at: Instant,
+        started_at: Nanos,
         may_exist: bool,
         request: PageRequest,
     ) -> Self {
-        let parked_at = Instant::now();
+        let parked_at = Nanos::monotonic();
         // Reads need no overall timeout: read copies are evictable, so a read always makes progress.
         let started_at = if request.is_write() || mode == Mode::Write { started_at } else { parked_at };
         Self { parked_at, started_at, page, mode, may_exist, request }
@@ -87,14 +88,14 @@ impl Parked {
 #[derive(Default)]
 struct BackgroundBackoff {
     interval: Duration,
-    not_before: Option<Instant>,
+    not_before: Option<Nanos>,
 }
 
 /// Rate-limits the passes that make room for pages offered by peers.
 #[derive(Default)]
 struct PeerDemand {
     pending: bool,
-    not_before: Option<Instant>,
+    not_before: Option<Nanos>,
     interval: Duration,
 }
 
@@ -170,7 +171,7 @@ impl ReclaimQueue {
         }
         let state = self.state.lock();
         let is_due =
-            !state.is_reclaiming && state.background.not_before.is_none_or(|at| Instant::now() >= at);
+            !state.is_reclaiming && state.background.not_before.is_none_or(|at| Nanos::monotonic() >= at);
         drop(state);
         if is_due {
             self.request_pass();
@@ -183,13 +184,13 @@ impl ReclaimQueue {
         state.is_reclaiming = is_evicting;
         let backoff = (state.background.interval * 2).clamp(PASS_INTERVAL, BACKOFF_MAX);
         let interval = if is_futile { backoff } else { Duration::ZERO };
-        state.background = BackgroundBackoff { interval, not_before: Some(Instant::now() + interval) };
+        state.background = BackgroundBackoff { interval, not_before: Some(Nanos::monotonic() + interval) };
     }
 
     /// Requests the eviction of read copies, because a peer offered pages while only the reserve was free.
     pub(crate) fn request_peer_pass(&self) {
         let mut state = self.state.lock();
-        let is_due = state.peers.not_before.is_none_or(|at| Instant::now() >= at);
+        let is_due = state.peers.not_before.is_none_or(|at| Nanos::monotonic() >= at);
         if is_due && !state.peers.pending {
             state.peers.pending = true;
             state.pass_requested = true;
@@ -234,7 +235,7 @@ impl ReclaimQueue {
         let peers = &mut self.state.lock().peers;
         let backoff = if progressed { Duration::ZERO } else { (peers.interval * 2).min(BACKOFF_MAX) };
         peers.interval = PEER_PASS_INTERVAL.max(duration * PEER_PASS_IDLE_FACTOR).max(backoff);
-        peers.not_before = Some(Instant::now() + peers.interval);
+        peers.not_before = Some(Nanos::monotonic() + peers.interval);
     }
 }
 

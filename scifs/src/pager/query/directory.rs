@@ -3,10 +3,10 @@
 use std::iter::successors;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use scios::NodeId;
 use scios::rpc::{Bounded, Request};
+use scios::{Nanos, NodeId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::coherence::{Engine, Holders, PageId, SegmentId, Unwitnessed};
@@ -127,7 +127,7 @@ impl<'a> DirectoryScan<'a> {
     /// Repeats a query until all replies describe the current epoch. Extents change homes between epochs, so
     /// a mix of replies could omit some.
     fn settled_replies(&mut self, query: &DirectoryQuery) -> Vec<DirectoryReply> {
-        let mut deadline = Instant::now() + self.recovery_timeout.unwrap_or(self.timeout);
+        let mut deadline = Nanos::monotonic() + self.recovery_timeout.unwrap_or(self.timeout);
         let mut previous_epoch = self.peers.epoch();
         loop {
             let mut skipped = self.silent.clone();
@@ -144,17 +144,17 @@ impl<'a> DirectoryScan<'a> {
             if let Some(timeout) = self.recovery_timeout
                 && epoch != previous_epoch
             {
-                deadline = Instant::now() + timeout;
+                deadline = Nanos::monotonic() + timeout;
                 previous_epoch = epoch;
             }
             let (settled, missing): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| {
                 reply.as_ref().is_some_and(|reply| reply.settled && reply.epoch == epoch)
             });
-            if missing.is_empty() || Instant::now() >= deadline {
+            if missing.is_empty() || Nanos::monotonic() >= deadline {
                 self.silent.extend(missing.into_iter().map(|(node, _)| node));
                 return settled.into_iter().filter_map(|(_, reply)| reply).collect();
             }
-            std::thread::sleep(QUERY_RETRY_DELAY);
+            scios::sync::sleep(QUERY_RETRY_DELAY);
         }
     }
 }

@@ -4,9 +4,8 @@
 //! further behind. One request flushes the acks of all earlier grants, and without any an ack leaves with the
 //! next tick.
 
-use std::time::Instant;
-
 use rustc_hash::FxHashSet;
+use scios::Nanos;
 
 use crate::coherence::{MemberNo, PageId};
 use crate::pager::limits::ACK_REQUEST_RETENTION;
@@ -14,15 +13,15 @@ use crate::pager::limits::ACK_REQUEST_RETENTION;
 #[derive(Default)]
 pub(super) struct AckRequests {
     covered: FxHashSet<PageId>,
-    cleared_at: Option<Instant>,
+    cleared_at: Option<Nanos>,
     /// The page that would continue the run of this pass's latest request.
     next: Option<(MemberNo, PageId)>,
 }
 
 impl AckRequests {
-    pub(super) fn begin_pass(&mut self, now: Instant) {
+    pub(super) fn begin_pass(&mut self, now: Nanos) {
         self.next = None;
-        if self.cleared_at.is_none_or(|at| now - at >= ACK_REQUEST_RETENTION) {
+        if self.cleared_at.is_none_or(|at| now.since(at) >= ACK_REQUEST_RETENTION) {
             self.covered = FxHashSet::default();
             self.cleared_at = Some(now);
         }
@@ -46,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_run_in_transfer_causes_one_request_however_many_passes_meet_it() {
-        let start = Instant::now();
+        let start = Nanos::monotonic();
         let mut requests = AckRequests::default();
         let mut pass = |now, pages| {
             requests.begin_pass(now);

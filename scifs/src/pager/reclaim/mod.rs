@@ -14,11 +14,12 @@ mod spills;
 mod transfers;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::memory::SpillStatus;
+use scios::sync::Mutex;
 
 use self::ack_requests::AckRequests;
 use self::clock::Clock;
@@ -49,7 +50,7 @@ pub(super) struct Reclaimer {
     free: Arc<FreeMemory>,
     state: Mutex<State>,
     /// The start of the latest passes in which no page was on its way to a member or a disk with room.
-    full_since: Mutex<Option<Instant>>,
+    full_since: Mutex<Option<Nanos>>,
 }
 
 /// What lasts from one pass to the next.
@@ -103,7 +104,7 @@ impl Reclaimer {
                 this.run_pass();
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("reclaim".into()).spawn(run) {
+        if let Err(error) = scios::sync::spawn("reclaim", run) {
             tracing::error!(%error, "failed to start the reclaim thread; pages will not be evicted");
         }
         reclaimer
@@ -120,7 +121,7 @@ impl Reclaimer {
 
     /// Blocks until metadata may grow, or fails if reclaim cannot make room in time.
     pub(super) fn wait_for_metadata_room(&self) -> Result<(), PagerError> {
-        let start = Instant::now();
+        let start = Nanos::monotonic();
         while is_exhausted(self.files.memory()) {
             let waited = start.elapsed();
             if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= SLOW_EVICTION_TIMEOUT {
@@ -128,14 +129,14 @@ impl Reclaimer {
                 return Err(PagerError::Full);
             }
             self.queue.request_pass();
-            std::thread::sleep(PASS_INTERVAL);
+            scios::sync::sleep(PASS_INTERVAL);
         }
         Ok(())
     }
 
     /// Reclaims memory, then resumes or times out the parked requests.
     fn run_pass(&self) {
-        let start = Instant::now();
+        let start = Nanos::monotonic();
         let waiters = self.queue.begin_pass();
         let progressed = self.reclaim(waiters);
         if waiters.peers {
@@ -193,7 +194,7 @@ impl Reclaimer {
         let memory = self.files.memory();
         let mut state = self.state.lock();
         let State { clock, transfers, ack_requests, exchange } = &mut *state;
-        ack_requests.begin_pass(Instant::now());
+        ack_requests.begin_pass(Nanos::monotonic());
         let in_flight = transfers.poll(|run| self.pages_left(run));
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
@@ -220,7 +221,7 @@ impl Reclaimer {
         if has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0)) {
             *self.full_since.lock() = None;
         } else {
-            self.full_since.lock().get_or_insert_with(Instant::now);
+            self.full_since.lock().get_or_insert_with(Nanos::monotonic);
         }
 
         let mut is_stuck = false;

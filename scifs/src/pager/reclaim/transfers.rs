@@ -1,8 +1,7 @@
 //! Tracks the evictions in flight, and the members that ignore them.
 
-use std::time::Instant;
-
 use rustc_hash::FxHashMap;
+use scios::Nanos;
 
 use crate::coherence::MemberNo;
 use crate::pager::file::Run;
@@ -12,7 +11,7 @@ use crate::pager::limits::{EVICTION_TIMEOUT, REFUSAL_RETENTION};
 pub(super) struct Transfers {
     in_flight: Vec<Transfer>,
     /// When each member last ignored an eviction. A full member does so, and announces it only later.
-    refusals: FxHashMap<MemberNo, Instant>,
+    refusals: FxHashMap<MemberNo, Nanos>,
     /// The number of evictions so far.
     count: usize,
 }
@@ -21,26 +20,26 @@ struct Transfer {
     run: Run,
     /// `None` for redundant copies, which are only dropped.
     to: Option<MemberNo>,
-    started: Instant,
+    started: Nanos,
 }
 
 impl Transfers {
     pub(super) fn begin(&mut self, run: Run, to: Option<MemberNo>) {
         self.count += 1;
-        self.in_flight.push(Transfer { run, to, started: Instant::now() });
+        self.in_flight.push(Transfer { run, to, started: Nanos::monotonic() });
     }
 
     /// Forgets the transfers that have completed or timed out. Returns the pages of the others.
     pub(super) fn poll(&mut self, mut remaining: impl FnMut(Run) -> usize) -> usize {
-        let now = Instant::now();
-        self.refusals.retain(|_, at| now - *at < REFUSAL_RETENTION);
+        let now = Nanos::monotonic();
+        self.refusals.retain(|_, at| now.since(*at) < REFUSAL_RETENTION);
         let mut pages = 0;
         for transfer in std::mem::take(&mut self.in_flight) {
             let left = remaining(transfer.run);
             if left == 0 {
                 continue;
             }
-            if now - transfer.started <= EVICTION_TIMEOUT {
+            if now.since(transfer.started) <= EVICTION_TIMEOUT {
                 pages += left;
                 self.in_flight.push(transfer);
             } else if let Some(member) = transfer.to {

@@ -4,11 +4,11 @@ use std::fmt;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
-use parking_lot::Mutex;
+use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, RegionSlice};
+use scios::sync::Mutex;
 
 use super::{PageRequest, WritePermit};
 use crate::coherence::{MapperId, Mode};
@@ -38,7 +38,7 @@ pub(crate) enum AccessKind {
 pub(crate) struct Access {
     pub(crate) file: Arc<File>,
     pub(crate) pages: RangeInclusive<u32>,
-    pub(crate) started_at: Instant,
+    pub(crate) started_at: Nanos,
     kind: AccessKind,
     /// The byte range of the buffer. Unlike the buffer, it is not affected by a cancellation.
     offset: u64,
@@ -65,7 +65,7 @@ impl Access {
         Self {
             file: Arc::clone(file),
             pages,
-            started_at: Instant::now(),
+            started_at: Nanos::monotonic(),
             kind,
             offset,
             length: buffer.len(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use scios::sync::{Condvar, Mutex, MutexGuard};
 
 use super::early_diffs::EarlyDiffs;
 use crate::coherence::Token;

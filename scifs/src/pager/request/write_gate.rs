@@ -8,9 +8,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use parking_lot::{Condvar, Mutex};
 use roaring::RoaringBitmap;
 use scios::limits::PAGE_BYTES;
+use scios::sync::{Condvar, Mutex};
 use scios::timer::Task;
 
 use super::write_ledger::{DirtyFile, WriteLedger};

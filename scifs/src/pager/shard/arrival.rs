@@ -10,6 +10,7 @@ use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, Page
 use crate::failpoint::Step;
 use crate::pager::file::{File, Run};
 use crate::pager::metrics::Metrics;
+use crate::pager::mutation::{Mutated, Mutation};
 use crate::pager::net::wire;
 use crate::pager::request::ReceivedPage;
 
@@ -21,6 +22,7 @@ const BATCH_PAGES_MIN: usize = 4;
 
 pub(super) struct Arrival<'a> {
     metrics: &'a Metrics,
+    mutated: Mutated,
     /// The payload of the message being handled.
     payload: Option<Contents<'a>>,
     /// Whether all of the payload is in its frames already.
@@ -75,9 +77,10 @@ pub(super) fn is_read_grant(input: &Input) -> bool {
 }
 
 impl<'a> Arrival<'a> {
-    pub(super) fn new(metrics: &'a Metrics) -> Self {
+    pub(super) fn new(metrics: &'a Metrics, mutated: Mutated) -> Self {
         Self {
             metrics,
+            mutated,
             payload: None,
             is_filled: false,
             placed: None,
@@ -130,7 +133,11 @@ impl<'a> Arrival<'a> {
     }
 
     fn is_prepared(&self, page: PageId) -> bool {
-        self.prepared.is_some_and(|run| run.overlaps(Run::single(page)))
+        let Some(run) = self.prepared else { return false };
+        if self.mutated.by(Mutation::PreparedInAnyFile) {
+            return run.frames().contains(&page.index.into());
+        }
+        run.overlaps(Run::single(page))
     }
 
     fn store_run(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
@@ -328,7 +335,7 @@ mod tests {
 
         let metrics = Metrics::default();
         let mut files = FileCache::new(&table);
-        let mut arrival = Arrival::new(&metrics);
+        let mut arrival = Arrival::new(&metrics, Mutated::default());
         arrival.prepare(&mut files, &effects, false);
         arrival.zero(&mut files, other.page(0));
         let mut byte = [1];

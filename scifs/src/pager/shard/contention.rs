@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
+use scios::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::coherence::{Body, Data, Diff, Grant, LINE_BYTES, Message, Mode, PageId};

@@ -14,8 +14,8 @@
 
 use std::sync::Arc;
 
-use parking_lot::MutexGuard;
 use scios::limits::PAGE_BYTES;
+use scios::sync::MutexGuard;
 use smallvec::SmallVec;
 
 use super::{Shard, ShardContext, Shards};

@@ -12,6 +12,7 @@ use crate::coherence::{Effect, PageId, PageState};
 use crate::failpoint::{self, Step};
 use crate::pager::file::{File, FrameList, Run, coalesce, inode_of};
 use crate::pager::limits::{PUNCH_PAGES_MAX, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
+use crate::pager::mutation::Mutation;
 
 /// Where the contents of a page go when it is unmapped, which takes its frame out of the memfd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +95,8 @@ impl FrameHandler<'_, '_> {
         for page in self.staging.pages() {
             let state = self.pages.get(page).map(|view| view.state);
             // The state is that after the step, which may serve a local read or write before the page leaves.
-            let is_accessed = effects.iter().any(|effect| accessed_page(effect) == Some(page));
+            let is_accessed = effects.iter().any(|effect| accessed_page(effect) == Some(page))
+                && !self.env.mutated.by(Mutation::AccessWhileStaged);
             // A page in transit to a new owner stays staged, in case the transfer fails.
             if !is_accessed && state.is_some_and(PageState::is_in_transfer) {
                 continue;

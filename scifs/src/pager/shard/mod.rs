@@ -47,10 +47,10 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
+use scios::sync::{Condvar, Mutex, MutexGuard, RwLock};
 
 use self::arrival::Arrival;
 use self::contention::ContentionTracker;
@@ -84,6 +84,7 @@ use crate::pager::host::ProcessMappings;
 use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
+use crate::pager::mutation::Mutated;
 use crate::pager::request::{Releases, WriteGate, part_of};
 use crate::peers::Peers;
 
@@ -126,6 +127,7 @@ struct ShardEnv {
     zeros: RegionSlice,
     /// The bytes 0 and 1, from which the poison flags of a message are gathered.
     flags: [RegionSlice; 2],
+    mutated: Mutated,
 }
 
 /// A locked shard, and the state that lasts for that critical section.
@@ -196,6 +198,7 @@ impl Shards {
         processes: &Arc<dyn ProcessMappings>,
         reclaim: &Arc<ReclaimQueue>,
         metrics: &Arc<Metrics>,
+        mutated: Mutated,
     ) -> Result<Self, MemoryError> {
         // The fabric sends only from regions, so even constants need one.
         let constants = Region::new("scifs-constants", 2 * PAGE_BYTES as u64)?.whole();
@@ -215,6 +218,7 @@ impl Shards {
             broken_invariant: OnceLock::new(),
             zeros: constants.part(0, PAGE_BYTES)?,
             flags: [constants.part(0, 1)?, constants.part(PAGE_BYTES, 1)?],
+            mutated,
         };
 
         let staging_bytes = STAGING_PAGES * PAGE_BYTES;
@@ -278,7 +282,7 @@ impl Shards {
             deferred,
             clock: Clock::new(&self.env.peers),
             files: FileCache::new(&self.env.files),
-            arrival: Arrival::new(&self.env.metrics),
+            arrival: Arrival::new(&self.env.metrics, self.env.mutated),
             received: None,
             follow_ups: FollowUps::default(),
             late: LateGrants::default(),

@@ -10,10 +10,13 @@ use super::page_states::PageStates;
 use super::revocations::Revocations;
 use super::section::{Clock, FileCache, FollowUps};
 use super::snapshot::ShardSnapshot;
+use super::twins::Twins;
 use super::{DeferredActions, ProcessRevocation, ShardContext, ShardEnv, UnmapTo};
 use crate::coherence::{Input, MapperId, Mode, PageId};
+use crate::failpoint::{self, Step};
 use crate::pager::error::PagerError;
 use crate::pager::file::{Run, inode_of};
+use crate::pager::mutation::Mutation;
 use crate::pager::request::{MapGrant, PageRequest, ProcessFault};
 
 /// A fault whose page the engine has granted, but which is not mapped yet.
@@ -33,6 +36,7 @@ pub(super) struct ProcessHandler<'s, 'a> {
     env: &'a ShardEnv,
     pages: &'s PageStates,
     snapshot: &'s ShardSnapshot,
+    twins: &'s Twins,
     clock: &'s Clock<'a>,
     files: &'s mut FileCache<'a>,
     arrival: &'s mut Arrival<'a>,
@@ -48,6 +52,7 @@ impl<'a> ShardContext<'a> {
             env: self.env,
             pages: &self.shard.pages,
             snapshot: &self.shard.snapshot,
+            twins: &self.shard.twins,
             clock: &self.clock,
             files: &mut self.files,
             arrival: &mut self.arrival,
@@ -190,7 +195,8 @@ impl ProcessHandler<'_, '_> {
     /// Maps a page with no more access than its fault needs. The engine may already count processes as
     /// writers because of a later effect of this step, which has yet to copy the page for a twin or a snapshot.
     fn map_during_step(&mut self, page: PageId, fault: ProcessFault) {
-        let mode_max = fault.mode;
+        let mode_max =
+            if self.env.mutated.by(Mutation::WritableBeforeTwin) { Mode::Write } else { fault.mode };
         self.map(page, fault, mode_max, Neighbours::default());
     }
 
@@ -201,6 +207,7 @@ impl ProcessHandler<'_, '_> {
             self.deferred.retries.push(PageRequest::Process(fault));
             return;
         };
+        let mode = mode.min(mode_max);
         if self.revocations.is_unmapping(page) {
             (fault.done)(Err(PagerError::Busy));
             return;
@@ -226,9 +233,13 @@ impl ProcessHandler<'_, '_> {
             if current > before
                 && let Some(fault) = unserved.take()
             {
+                debug_assert!(
+                    mode == Mode::Read || self.is_ready_for_stores(page),
+                    "{page:?} is writable too early"
+                );
                 self.env.metrics.record_fault(now.since(fault.started_at), fault.local);
                 (fault.done)(Ok(MapGrant {
-                    mode: mode.min(mode_max),
+                    mode,
                     pages: current - before,
                     pages_before: before,
                     arrived: self.arrival.take_postponed(&file, page),
@@ -241,6 +252,14 @@ impl ProcessHandler<'_, '_> {
             self.follow_ups.released(page, MapperId::VM, None);
             self.deferred.retries.push(PageRequest::Process(fault));
         }
+    }
+
+    /// Returns whether the page has been copied for everything that needs its contents before a store.
+    fn is_ready_for_stores(&self, page: PageId) -> bool {
+        // The failpoint omits twins in order to test the check at the end of the critical section.
+        let lacks_twin =
+            self.pages.needs_twin(page) && !self.twins.contains(page) && !failpoint::fails(Step::Twin);
+        !lacks_twin && !self.snapshot.needs(page)
     }
 
     /// Starts reducing the permission of processes to `left`.

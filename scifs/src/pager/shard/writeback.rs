@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use scios::sync::Mutex;
 
 use crate::coherence::PageId;
 use crate::pager::file::File;

@@ -4,14 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
 use super::IDLE_SESSION_TIMEOUT;
 use super::metrics::{Metrics, Waiter};
 use crate::memory::RegionSlice;
 use crate::rpc::codec::Writer;
 use crate::rpc::error::CallError;
 use crate::rpc::session::{Session, Unsent};
+use crate::sync::Mutex;
 use crate::verbs::Fabric;
 use crate::{Epoch, Nanos, NodeId};
 

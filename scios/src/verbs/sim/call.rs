@@ -10,7 +10,7 @@ use crate::{Nanos, NodeId};
 
 /// An [`Event`] that owns its bytes.
 #[derive(Debug)]
-pub(super) enum OwnedEvent {
+pub enum OwnedEvent {
     Up { peer: NodeId, address: String },
     Down { peer: NodeId, reason: DownReason },
     ConnectFailed { address: String, reason: ConnectError },
@@ -34,8 +34,23 @@ impl Call {
     }
 }
 
+impl From<Event<'_>> for OwnedEvent {
+    fn from(event: Event<'_>) -> Self {
+        match event {
+            Event::Up { peer, address } => Self::Up { peer, address: address.into() },
+            Event::Down { peer, reason } => Self::Down { peer, reason },
+            Event::ConnectFailed { address, reason } => {
+                Self::ConnectFailed { address: address.into(), reason }
+            }
+            Event::Message { peer, bytes } => Self::Message { peer, bytes: bytes.into() },
+            Event::Writable { peer } => Self::Writable { peer },
+            Event::Tick { now } => Self::Tick { now },
+        }
+    }
+}
+
 impl OwnedEvent {
-    fn as_event(&self) -> Event<'_> {
+    pub fn as_event(&self) -> Event<'_> {
         match self {
             Self::Up { peer, address } => Event::Up { peer: *peer, address },
             Self::Down { peer, reason } => Event::Down { peer: *peer, reason: reason.clone() },

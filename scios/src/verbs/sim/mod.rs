@@ -42,6 +42,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::call::Call;
+pub use self::call::OwnedEvent;
 use self::clock::Clock;
 pub use self::config::SimConfig;
 pub use self::fabric::SimFabric;
@@ -126,6 +127,11 @@ impl SimNet {
     /// Returns the global time, from which each node's clock may deviate.
     pub fn now(&self) -> Nanos {
         self.net.lock().now
+    }
+
+    /// Returns the time of the next event.
+    pub fn next_event_at(&self) -> Option<Nanos> {
+        self.net.lock().queue.next_at()
     }
 
     /// Returns the number of events processed.
