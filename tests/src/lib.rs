@@ -17,6 +17,7 @@ pub mod medley;
 pub mod messages;
 pub mod model;
 pub mod mutations;
+pub mod pager;
 pub mod posix;
 mod procedures;
 pub mod scattered;

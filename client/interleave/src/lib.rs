@@ -3,6 +3,8 @@
 //! The code under test calls [`step`] before each access to shared memory. There the scheduler may switch to
 //! another thread or kill the process. Futexes and time are simulated. loom and shuttle also explore
 //! interleavings, but can neither kill a thread nor let a timeout expire, and recovery depends on both.
+//!
+//! The synchronization objects, the heap and the simulation of the pager use this.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -50,7 +52,8 @@ struct State {
     longest_idle_time: Duration,
     failure: Option<Box<dyn Any + Send>>,
     is_over: bool,
-    handles: Vec<std::thread::JoinHandle<()>>,
+    /// The threads that have not finished unwinding or returned.
+    unfinished: usize,
 }
 
 #[derive(Clone)]
@@ -84,15 +87,21 @@ impl State {
         }
         let ready: Vec<_> =
             live.into_iter().filter(|thread| self.threads[*thread].wake_at <= self.now).collect();
-        self.running = ready[self.below(ready.len() as u64) as usize];
-        self.threads[self.running].turn.notify_one();
+        let next = ready[self.below(ready.len() as u64) as usize];
+        if next != self.running {
+            self.running = next;
+            self.threads[next].turn.notify_one();
+        }
     }
 
     fn end(&mut self, failure: Option<Box<dyn Any + Send>>) {
         self.failure = self.failure.take().or(failure.filter(|failure| !failure.is::<Stop>()));
-        self.is_over = true;
-        for thread in self.threads.iter() {
-            thread.turn.notify_one();
+        // The first thread also waits for the others to finish.
+        self.threads[0].turn.notify_one();
+        if !std::mem::replace(&mut self.is_over, true) {
+            for thread in &self.threads {
+                thread.turn.notify_one();
+            }
         }
     }
 
@@ -109,6 +118,7 @@ impl State {
     }
 
     fn add_thread(&mut self, process: u64) -> usize {
+        self.unfinished += 1;
         self.threads.push(Thread {
             process,
             turn: Arc::default(),
@@ -152,7 +162,12 @@ impl Current {
         let mut state = self.state();
         state.threads[self.1].is_done = true;
         state.wake(EXITS, u32::MAX);
-        if result.is_err() || self.1 == 0 { state.end(result.err()) } else { state.schedule() }
+        if result.is_err() || self.1 == 0 || state.is_over {
+            state.end(result.err())
+        } else {
+            state.schedule()
+        }
+        state.unfinished -= 1;
     }
 }
 
@@ -162,35 +177,37 @@ pub fn run(count: u64, main: impl Fn()) {
     let only =
         std::env::var("SCIFS_SEED").ok().map(|seed| seed.parse().expect("SCIFS_SEED must be a number"));
     for seed in only.map_or(0..count, |seed: u64| seed..seed + 1) {
-        let mut state = State {
-            random: Xoshiro256PlusPlus::seed_from_u64(seed),
-            slice: 1 << (1 + seed % 7),
-            now: Duration::ZERO,
-            threads: Vec::new(),
-            running: 0,
-            doomed: BTreeMap::new(),
-            dead: BTreeSet::new(),
-            waits: 0,
-            longest_idle_time: Duration::ZERO,
-            failure: None,
-            is_over: false,
-            handles: Vec::new(),
-        };
-        state.add_thread(MAIN_PROCESS);
-        let current = Current(Arc::new(Mutex::new(state)), 0);
-        current.clone().enter(&main);
-        let handles = std::mem::take(&mut current.state().handles);
-        for handle in handles {
-            handle.join().expect("panics are caught");
-        }
-        if let Some(failure) = current.state().failure.take() {
-            let message = failure
-                .downcast_ref::<&str>()
-                .copied()
-                .or(failure.downcast_ref::<String>().map(String::as_str));
-            panic!("{}; rerun with SCIFS_SEED={seed}", message.unwrap_or("a thread panicked"));
+        if let Err(message) = run_seed(seed, 1 << (1 + seed % 7), &main) {
+            panic!("{message}; rerun with SCIFS_SEED={seed}");
         }
     }
+}
+
+/// Runs `main` once, with `slice` steps between switches on average. Returns the message of the first panic.
+pub fn run_seed(seed: u64, slice: u64, main: impl FnOnce()) -> Result<(), String> {
+    let mut state = State {
+        random: Xoshiro256PlusPlus::seed_from_u64(seed),
+        slice,
+        now: Duration::ZERO,
+        threads: Vec::new(),
+        running: 0,
+        doomed: BTreeMap::new(),
+        dead: BTreeSet::new(),
+        waits: 0,
+        longest_idle_time: Duration::ZERO,
+        failure: None,
+        is_over: false,
+        unfinished: 0,
+    };
+    state.add_thread(MAIN_PROCESS);
+    let turn = Arc::clone(&state.threads[0].turn);
+    let current = Current(Arc::new(Mutex::new(state)), 0);
+    current.clone().enter(main);
+    let state = turn.wait_while(current.state(), |state| state.unfinished > 0);
+    let Some(failure) = state.unwrap_or_else(PoisonError::into_inner).failure.take() else { return Ok(()) };
+    let message =
+        failure.downcast_ref::<&str>().copied().or(failure.downcast_ref::<String>().map(String::as_str));
+    Err(message.unwrap_or("a thread panicked").into())
 }
 
 /// A simulated thread.
@@ -207,12 +224,16 @@ impl JoinHandle {
 }
 
 pub fn spawn(process: u64, body: impl FnOnce() + Send + 'static) -> JoinHandle {
+    let (handle, start) = adopt(process, body);
+    std::thread::spawn(start);
+    handle
+}
+
+/// Works like `spawn` for a caller that starts the thread itself. The thread must run the returned function.
+pub fn adopt(process: u64, body: impl FnOnce() + Send + 'static) -> (JoinHandle, impl FnOnce() + Send) {
     let current = current();
-    let mut state = current.state();
-    let thread = state.add_thread(process);
-    let child = Current(Arc::clone(&current.0), thread);
-    state.handles.push(std::thread::spawn(move || child.enter(body)));
-    JoinHandle(thread)
+    let thread = current.state().add_thread(process);
+    (JoinHandle(thread), move || Current(current.0, thread).enter(body))
 }
 
 /// Lets the scheduler switch threads or kill the process. Does nothing outside a simulation.
@@ -248,6 +269,11 @@ pub fn sleep(time: Duration) {
 pub fn wait(address: usize, timeout: Duration) -> bool {
     let current = current();
     let mut state = current.state();
+    if std::thread::panicking() {
+        // A destructor is waiting for a lock. Its holder releases it by unwinding too.
+        state.end(None);
+        return true;
+    }
     state.waits += 1;
     state.threads[current.1].futex = Some((address, state.waits));
     current.switch(state, timeout).threads[current.1].futex.take().is_none()

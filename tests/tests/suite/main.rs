@@ -31,6 +31,7 @@ mod locks_simulation;
 mod messages_simulation;
 mod mount_cuts;
 mod mount_hostile;
+mod pager_simulation;
 
 /// The model checker clones a cluster for each step, so it spends much of its time in the allocator.
 #[global_allocator]
