@@ -1,6 +1,7 @@
 //! Coherence between reads, writes and mappings, plus queries and readahead.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Instant;
 
 use crossbeam_channel::unbounded;
 use scios::limits::PAGE_BYTES;
@@ -74,6 +75,32 @@ fn no_page_is_prefilled_for_writing_until_the_stale_ones_are_invalidated() {
     drop(stale);
     assert!(is_granted());
     assert_eq!(node.load(7, 3), 0);
+}
+
+#[test]
+fn two_writers_of_one_page_both_make_progress() {
+    let cluster = Cluster::new(&ClusterOptions::default());
+    for node in &cluster.nodes {
+        node.open(7);
+    }
+    // The ratio depends on the scheduler, but neither writer may starve while the other keeps running.
+    const ENOUGH: u64 = 100;
+    let counts = [AtomicU64::new(0), AtomicU64::new(0)];
+    let deadline = Instant::now() + TIMEOUT;
+    let get = |count: &AtomicU64| count.load(Ordering::SeqCst);
+    std::thread::scope(|scope| {
+        for (node, own) in cluster.nodes.iter().zip(&counts) {
+            let all = &counts;
+            scope.spawn(move || {
+                while all.iter().any(|count| get(count) < ENOUGH) && Instant::now() < deadline {
+                    node.increment(7, 0);
+                    own.fetch_add(1, Ordering::SeqCst);
+                }
+            });
+        }
+    });
+    assert_eq!(cluster.nodes[0].load(7, 0), counts.iter().map(get).sum::<u64>());
+    assert!(counts.iter().all(|count| get(count) >= ENOUGH), "a writer starved: {counts:?}");
 }
 
 #[test]

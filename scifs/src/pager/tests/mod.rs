@@ -11,5 +11,4 @@ mod memory;
 mod nic;
 mod oracle;
 mod processes;
-mod stress;
 mod transfers;
