@@ -32,9 +32,6 @@ pub(super) const SPIN_MAX: Duration = Duration::from_micros(15);
 /// How long one attempt to change a layout waits for inline revocations on the file.
 pub(super) const INLINE_REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shortest grant whose pages are copied with the shard unlocked.
-pub(super) const UNLOCKED_COPY_PAGES_MIN: u16 = 8;
-
 /// The shortest run that is written from frame to frame, which costs a round trip and a registration on each
 /// side. This is the size of the reads of `cat` and `cp`.
 pub(super) const TRANSFER_PAGES_MIN: u16 = 32;
@@ -45,9 +42,6 @@ pub(super) const TRANSFER_PIECE_PAGES_MIN: usize = 16;
 
 /// The messages per shard that may wait for the keys of transfers, and the transfers that a shard may expect.
 pub(super) const TRANSFER_QUEUE_MAX: usize = 256;
-
-/// The capacity of each shard's staging buffer.
-pub(super) const STAGING_PAGES: usize = 64;
 
 /// In debug builds, a shard checks this many untouched pages after as many critical sections.
 pub(super) const INVARIANT_SWEEP_PAGES: usize = 16;

@@ -15,7 +15,6 @@ pub(super) struct Metrics {
     pub(super) faults: Counter,
     pub(super) pages_sent: Counter,
     pub(super) pages_received: Counter,
-    pub(super) pages_copied_unlocked: Counter,
     pub(super) pages_placed: Counter,
     /// Pages revoked from the page cache or from processes.
     pub(super) pages_revoked: Counter,
@@ -69,11 +68,6 @@ impl Metrics {
             ("scifs_page_faults_total", "Accesses that had to request a page.", &self.faults),
             ("scifs_pages_sent_total", "Pages sent to other members.", &self.pages_sent),
             ("scifs_pages_received_total", "Pages received from other members.", &self.pages_received),
-            (
-                "scifs_pages_copied_unlocked_total",
-                "Pages sent or received without holding a shard lock.",
-                &self.pages_copied_unlocked,
-            ),
             (
                 "scifs_pages_placed_total",
                 "Received pages that RDMA wrote to their frames.",

@@ -4,8 +4,6 @@
 pub enum Mutation {
     /// A read fault gets write access in the middle of a step, before the page has its twin.
     WritableBeforeTwin,
-    /// A page stays staged although the step that sends it also serves a read or a write.
-    AccessWhileStaged,
     /// A run that was stored in advance also covers the same indexes of other files.
     PreparedInAnyFile,
 }

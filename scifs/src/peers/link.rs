@@ -6,9 +6,6 @@
 //!      ▲                        │
 //!      └────────down────────────┘   messages may be lost: `lost_below` = current epoch + 1
 //! ```
-//!
-//! A caller that holds a lock can fix a long message's place in the stream at once, and copy and encrypt it
-//! after unlocking: see [`Link::hold`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,7 +16,7 @@ use std::time::Duration;
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
 use scios::rpc::{CallError, PeerLoad, Rpc, SendOrder};
-use scios::sync::{Mutex, MutexGuard};
+use scios::sync::Mutex;
 use scios::verbs::OneSided;
 use scios::{Nanos, NodeId};
 
@@ -38,8 +35,6 @@ pub(crate) struct Link {
     used: AtomicBool,
     /// The bytes that the member has written to this node's frames, which the RPC layer does not see.
     written_bytes: AtomicU64,
-    /// Serializes the threads in `release`, which send without the `state` lock. Taken before that.
-    releasing: Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -48,8 +43,6 @@ struct State {
     connected: bool,
     queue: VecDeque<Queued>,
     bytes: usize,
-    /// The calls of `hold` without a `release` yet. Meanwhile only `release` sends from the queue.
-    holds: usize,
     dialed_at: Option<Nanos>,
     /// When the attempts to connect began.
     dialing_since: Option<Nanos>,
@@ -69,18 +62,8 @@ struct Queued {
     epoch: u64,
     kind: u16,
     bytes: Vec<u8>,
-    /// The rest of the message, if it has not been copied yet.
-    lent: Vec<RegionSlice>,
     /// The bytes that count towards the queue limit.
     charged: usize,
-}
-
-impl Queued {
-    fn copy_lent(&mut self) {
-        for slice in std::mem::take(&mut self.lent) {
-            self.bytes.extend(slice.to_vec());
-        }
-    }
 }
 
 impl Link {
@@ -93,7 +76,6 @@ impl Link {
             lost_below: AtomicU64::new(0),
             used: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
-            releasing: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -154,18 +136,12 @@ impl Link {
             tracing::error!(kind = M::KIND, "dropped a message that exceeds its size limit");
             return false;
         };
-        let charged =
-            if is_paced { 0 } else { head.len() + body.iter().map(RegionSlice::bytes).sum::<usize>() };
-        let mut queued = Queued {
-            epoch: message_epoch,
-            kind: M::KIND,
-            bytes: head.to_vec(),
-            lent: body.to_vec(),
-            charged,
-        };
-        if !body.iter().all(RegionSlice::is_lent) {
-            queued.copy_lent();
+        let mut bytes = head.to_vec();
+        for slice in body {
+            bytes.extend(slice.to_vec());
         }
+        let charged = if is_paced { 0 } else { bytes.len() };
+        let queued = Queued { epoch: message_epoch, kind: M::KIND, bytes, charged };
         let mut state = self.state.lock();
         if state.bytes + charged > LINK_QUEUE_BYTES_MAX {
             drop(state);
@@ -179,38 +155,6 @@ impl Link {
             self.drain_locked(&mut state, epoch);
         }
         !state.connected && state.dialed_at.is_none()
-    }
-
-    /// Queues all messages until [`Self::release`], which must follow without waiting for anything else. A
-    /// [lent](RegionSlice::is_lent) body may be sent only during a hold, and must stay unchanged until its
-    /// end.
-    pub(crate) fn hold(&self) {
-        let mut state = self.state.lock();
-        state.holds += 1;
-        self.open.store(false, Ordering::Release);
-    }
-
-    /// Ends a hold. When this returns, the messages queued before it have been sent or copied.
-    pub(crate) fn release(&self, epoch: u64) {
-        let _releasing = self.releasing.lock();
-        let mut state = self.state.lock();
-        while state.connected
-            && let Some(queued) = state.queue.pop_front()
-        {
-            // Other threads add messages meanwhile, with their own locks held.
-            let result = MutexGuard::unlocked(&mut state, || self.send_queued(&queued));
-            if !self.on_sent(&mut state, queued, result, epoch) {
-                break;
-            }
-        }
-        for queued in &mut state.queue {
-            queued.copy_lent();
-        }
-        state.holds -= 1;
-        // This also covers a `Writable` event that was ignored during the hold.
-        if state.connected {
-            self.drain_locked(&mut state, epoch);
-        }
     }
 
     pub(crate) fn up(&self) {
@@ -243,9 +187,6 @@ impl Link {
 
     /// Sends the queued messages in order, and enables direct sends once the queue is empty.
     fn drain_locked(&self, state: &mut State, epoch: u64) {
-        if state.holds > 0 {
-            return;
-        }
         while let Some(queued) = state.queue.pop_front() {
             let result = self.send_queued(&queued);
             if !self.on_sent(state, queued, result, epoch) {
@@ -260,7 +201,7 @@ impl Link {
             return Ok(());
         }
         self.mark_used();
-        self.rpc.one_way_bytes(self.node, queued.kind, false, &queued.bytes, &queued.lent)
+        self.rpc.one_way_bytes(self.node, queued.kind, false, &queued.bytes)
     }
 
     /// Records the result of `send_queued`, and returns whether the next message may follow.

@@ -121,11 +121,11 @@ impl Region {
     /// Creates a slice without cloning the `Arc`.
     pub(super) fn into_slice(self: Arc<Self>, offset: u64, bytes: usize) -> Result<RegionSlice, MemoryError> {
         self.check(offset, bytes as u64)?;
-        Ok(RegionSlice { region: self, offset, bytes, loan: None })
+        Ok(RegionSlice { region: self, offset, bytes, _loan: None })
     }
 
     pub fn whole(self: &Arc<Self>) -> RegionSlice {
-        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.mapping.len(), loan: None }
+        RegionSlice { region: Arc::clone(self), offset: 0, bytes: self.mapping.len(), _loan: None }
     }
 
     /// Frees the memory of a page-aligned range, which then reads as zeros. An RDMA registration keeps the
@@ -162,17 +162,13 @@ pub struct RegionSlice {
     region: Arc<Region>,
     offset: u64,
     bytes: usize,
-    loan: Option<Arc<Loan>>,
+    /// Exists if this slice has been [lent](super::SegmentMemory::lend). Its parts are not.
+    _loan: Option<Arc<Loan>>,
 }
 
 impl RegionSlice {
     pub(super) fn with_loan(self, loan: Loan) -> Self {
-        Self { loan: Some(Arc::new(loan)), ..self }
-    }
-
-    /// Returns whether this slice has been [lent](super::SegmentMemory::lend). Its parts are not.
-    pub fn is_lent(&self) -> bool {
-        self.loan.is_some()
+        Self { _loan: Some(Arc::new(loan)), ..self }
     }
 
     pub fn region(&self) -> &Arc<Region> {
@@ -200,7 +196,7 @@ impl RegionSlice {
             region: Arc::clone(&self.region),
             offset: self.offset,
             bytes: self.bytes + next.bytes,
-            loan: None,
+            _loan: None,
         })
     }
 
@@ -211,7 +207,7 @@ impl RegionSlice {
                 region: Arc::clone(&self.region),
                 offset: self.offset + offset as u64,
                 bytes,
-                loan: None,
+                _loan: None,
             }),
             _ => Err(MemoryError::Range {
                 offset: offset as u64,

@@ -188,7 +188,7 @@ impl SegmentMemory {
         Ok(())
     }
 
-    /// Marks a slice from [`run`](Self::run) as stable, so that it can be queued for sending without a copy.
+    /// Marks a slice from [`run`](Self::run) as stable, so that a NIC can use it while no lock is held.
     ///
     /// Pool frames are not reused until the last clone of the result is dropped. Until then, the caller must
     /// neither modify the frames nor remove them from the memfd.
@@ -464,16 +464,6 @@ impl SegmentMemory {
         self.pooled.add(&pooled);
         let Some(Mapped { file, .. }) = self.mapped.get() else { return Ok(()) };
         file.punch(pages.start * PAGE_BYTES as u64, (pages.end - pages.start) * PAGE_BYTES as u64)
-    }
-
-    /// Releases the charge for a page that was extracted and not refilled.
-    pub fn uncharge(&self, page: u64) {
-        let mut resident = self.resident.lock();
-        if resident.contains(page) {
-            self.pooled.remove(page..page + 1);
-            resident.remove(page..page + 1);
-            self.budget.credit(1);
-        }
     }
 
     /// Discards the resident pages in the range and returns their number.

@@ -386,7 +386,7 @@ fn the_accounting_agrees_with_a_naive_model_after_each_step() {
 }
 
 #[test]
-fn an_extracted_page_stays_charged_until_it_is_uncharged() {
+fn an_extracted_page_stays_charged_until_it_is_released() {
     let memory = Memory::new(4 * PAGE).unwrap();
     let segment = exposed(&memory);
     segment.fill(7, &[9; PAGE_BYTES]).unwrap();
@@ -394,8 +394,8 @@ fn an_extracted_page_stays_charged_until_it_is_uncharged() {
     segment.extract(7, &mut bytes).unwrap();
     assert_eq!((bytes, kernel_pages(segment.open_memfd().unwrap())), ([9; PAGE_BYTES], 0));
     assert_eq!((memory.status().segments_bytes, segment.is_resident(7)), (PAGE, true));
-    segment.uncharge(7);
-    segment.uncharge(7);
+    segment.release(7..8).unwrap();
+    segment.release(7..8).unwrap();
     assert_eq!((memory.status().segments_bytes, segment.is_resident(7)), (0, false));
 }
 
@@ -600,7 +600,7 @@ fn every_page_of_a_huge_folio_can_be_taken_and_freed_on_its_own() {
         let mut bytes = [0; PAGE_BYTES];
         segment.extract(page, &mut bytes).unwrap();
         assert_eq!(bytes, [7; PAGE_BYTES]);
-        segment.uncharge(page);
+        segment.release(page..page + 1).unwrap();
         assert_eq!(kernel_pages(segment.open_memfd().unwrap()), left);
         assert_eq!(memory.status().segments_bytes, left * PAGE);
     }

@@ -15,9 +15,6 @@ fn assert_moves_data(cluster: &Cluster) {
         let contents: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
         std::io::Write::write_all(&mut cluster.open(writer, "file"), &contents).unwrap();
         assert!(fs::read(cluster.path(reader, "file")).unwrap() == contents);
-        for node in [writer, reader] {
-            assert!(cluster.counter(node, "scifs_pages_copied_unlocked_total") > 0, "node {node}");
-        }
     }
 }
 

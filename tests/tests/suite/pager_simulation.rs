@@ -71,11 +71,6 @@ fn write_access_before_the_twin_is_caught() {
 }
 
 #[test]
-fn access_to_a_staged_page_is_caught() {
-    assert_caught(Mutation::AccessWhileStaged);
-}
-
-#[test]
 fn run_that_is_mistaken_for_another_files_is_caught() {
     assert_caught(Mutation::PreparedInAnyFile);
 }

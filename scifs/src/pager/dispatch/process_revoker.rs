@@ -33,7 +33,7 @@ impl ProcessRevoker {
             let pages = Run { first, pages: batch.len() as u16 };
             let start = tracing::enabled!(target: "scifs::fault", tracing::Level::TRACE).then(Instant::now);
             let to = if left.is_none() {
-                Some(UnmapTo::Staging)
+                Some(UnmapTo::Pool)
             } else if is_writable
                 && !self.processes.write_protect(inode_of(first), first.index, pages.pages.into())
             {
@@ -54,9 +54,9 @@ impl ProcessRevoker {
     }
 
     /// Unmaps pages that the caller has claimed without a request from the engine.
-    pub(super) fn unmap(&self, pages: Vec<PageId>, to: UnmapTo, deferred: &mut DeferredActions) {
+    pub(super) fn unmap(&self, pages: Vec<PageId>, deferred: &mut DeferredActions) {
         for run in coalesce(pages) {
-            self.release(run, None, Some(to), deferred);
+            self.release(run, None, Some(UnmapTo::Pool), deferred);
         }
     }
 
@@ -72,15 +72,11 @@ impl ProcessRevoker {
         let index = shard_of(run.first);
         let stuck = self.shards.with(index, deferred, |shard| {
             let stuck = match to {
-                Some(to) => shard.unmap(run, to),
+                Some(to) => shard.frames().unmap(run, to),
                 None => Vec::new(),
             };
             if stuck.is_empty() {
-                shard.allow_late_grants();
                 shard.finish_unmap(run, left);
-            } else {
-                // The shard is about to be unlocked, and other threads look for these pages in their frames.
-                shard.frames().drain_staging(&[]);
             }
             stuck
         });

@@ -7,14 +7,14 @@ use super::Dispatcher;
 use crate::coherence::{MapperId, Mode, PageId, SegmentId};
 use crate::pager::file::{ALL_SEGMENTS, File, coalesce, segments};
 use crate::pager::limits::SHARDS;
-use crate::pager::shard::{DeferredActions, MappedPages, UnmapTo, shard_of};
+use crate::pager::shard::{DeferredActions, MappedPages, shard_of};
 
 impl Dispatcher {
     /// Revokes pages that reclaim has claimed, first from the page cache and then from processes. Blocks.
     pub(crate) fn revoke_claimed(self: &Arc<Self>, claimed: MappedPages) {
         self.run(|deferred| {
             self.invalidate_claimed(claimed.in_cache, deferred);
-            self.processes.unmap(claimed.in_processes, UnmapTo::Pool, deferred);
+            self.processes.unmap(claimed.in_processes, deferred);
         });
     }
 
@@ -58,7 +58,7 @@ impl Dispatcher {
                 });
             }
             let claimed_any = !claimed.is_empty();
-            self.processes.unmap(claimed.in_processes, UnmapTo::Staging, &mut deferred);
+            self.processes.unmap(claimed.in_processes, &mut deferred);
             self.invalidate_claimed(claimed.in_cache, &mut deferred);
             self.execute(&mut deferred);
             if !found_any {

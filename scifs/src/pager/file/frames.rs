@@ -293,7 +293,7 @@ impl FileFrames {
     pub fn unmap_frame(&self, index: u32) -> bool {
         let page = self.generations.page(index);
         self.stop_stores_to_huge_pages(|| false);
-        self.punch_out(page, 1, false, |_, _| false) == 1 && !self.is_poisoned(page)
+        self.punch_out(page, 1, false, |_| {}) == 1 && !self.is_poisoned(page)
     }
 
     /// Prepares pages for `punch_out`, which would miss a concurrent store to part of a huge page. The caller
@@ -325,20 +325,19 @@ impl FileFrames {
 
     /// Punches a run out of the memfd, which unmaps it from all processes.
     ///
-    /// `keep` receives each page's final contents and returns whether it saved them. If not, they go into a
-    /// new frame, which with `to_pool` is not in the memfd. Returns the number of pages handled, or 0 if the
-    /// first could not be punched out.
+    /// The final contents go into new frames, which with `to_pool` are not in the memfd. Returns the number of
+    /// pages handled, or 0 if the first could not be punched out.
     pub(in crate::pager) fn punch_out(
         &self,
         first: PageId,
         pages: u32,
         to_pool: bool,
-        mut keep: impl FnMut(PageId, &[u8]) -> bool,
+        mut on_unmapped: impl FnMut(PageId),
     ) -> u32 {
         // A stale page counts as handled: whatever is mapped at its offset is its successor.
         let mut handled = 1;
         self.while_current(first, pages, |pages| {
-            handled = self.punch_frames(first, pages, to_pool, &mut keep).unwrap_or_else(|error| {
+            handled = self.punch_frames(first, pages, to_pool, &mut on_unmapped).unwrap_or_else(|error| {
                 tracing::error!(%error, ?first, "failed to unmap frames from processes");
                 0
             });
@@ -351,7 +350,7 @@ impl FileFrames {
         first: PageId,
         pages: u32,
         to_pool: bool,
-        keep: &mut dyn FnMut(PageId, &[u8]) -> bool,
+        on_unmapped: &mut dyn FnMut(PageId),
     ) -> Result<u32, MemoryError> {
         if failpoint::fails(Step::Punch) {
             return Ok(0);
@@ -363,9 +362,8 @@ impl FileFrames {
         }
         for (n, bytes) in (0..punched).zip(bytes.chunks(PAGE_BYTES)) {
             let page = PageId { index: first.index + n, ..first };
-            if !keep(page, bytes) {
-                self.put(page, bytes);
-            }
+            on_unmapped(page);
+            self.put(page, bytes);
         }
         Ok(punched)
     }
@@ -398,11 +396,6 @@ impl FileFrames {
             });
             next += handled;
         }
-    }
-
-    /// Drops the accounting for a page that was punched out and has left this node.
-    pub(in crate::pager) fn uncharge(&self, page: PageId) {
-        self.while_current(page, 1, |_| self.memory.uncharge(page.index.into()));
     }
 
     /// Installs a layout, unless it is outdated, and frees the pages that it makes stale. Needs no shard

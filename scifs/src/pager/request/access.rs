@@ -134,16 +134,6 @@ impl Access {
         Ok(true)
     }
 
-    /// Reads this access's part of `page` from a copy of the page instead of its frame.
-    pub(crate) fn read_from(&self, page: u32, contents: &[u8]) {
-        if let Some(part) = part_of(self.offset, self.length, page)
-            && let Some(from) = contents.get(part.page_offset..part.page_offset + part.bytes)
-            && let Some(into) = self.buffer.lock().get_mut(part.in_buffer())
-        {
-            into.copy_from_slice(from);
-        }
-    }
-
     pub(crate) fn set_permit(&self, permit: WritePermit) {
         *self.permit.lock() = Some(permit);
     }

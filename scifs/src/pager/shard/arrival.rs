@@ -6,7 +6,7 @@
 use scios::limits::PAGE_BYTES;
 
 use super::section::FileCache;
-use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
+use crate::coherence::{Effect, MapperId, PageId};
 use crate::failpoint::Step;
 use crate::pager::file::{File, Run};
 use crate::pager::metrics::Metrics;
@@ -25,14 +25,10 @@ pub(super) struct Arrival<'a> {
     mutated: Mutated,
     /// The payload of the message being handled.
     payload: Option<Contents<'a>>,
-    /// Whether all of the payload is in its frames already.
-    is_filled: bool,
     /// The pages that their supplier has written to their frames, and whose grants have no payload.
     placed: Option<Run>,
     /// The pages of the current step that `prepare` has already dealt with.
     prepared: Option<Run>,
-    /// Whether those pages were granted read-only, so that their frames still equal the payload.
-    is_unchanged: bool,
     /// The page that was zeroed last, until a direct access uses it.
     zeroed: Option<PageId>,
     /// A page that is passed to its only waiter before it is stored in a frame.
@@ -69,34 +65,13 @@ impl Store {
     }
 }
 
-pub(super) fn is_read_grant(input: &Input) -> bool {
-    matches!(
-        input,
-        Input::Message { message: Message { body: Body::Grant(Grant { mode: Mode::Read, .. }), .. }, .. }
-    )
-}
-
 impl<'a> Arrival<'a> {
     pub(super) fn new(metrics: &'a Metrics, mutated: Mutated) -> Self {
-        Self {
-            metrics,
-            mutated,
-            payload: None,
-            is_filled: false,
-            placed: None,
-            prepared: None,
-            is_unchanged: false,
-            zeroed: None,
-            postponed: None,
-        }
+        Self { metrics, mutated, payload: None, placed: None, prepared: None, zeroed: None, postponed: None }
     }
 
     pub(super) fn set_payload(&mut self, first: PageId, bytes: &'a [u8]) {
         self.payload = Some(Contents { first, bytes });
-    }
-
-    pub(super) fn on_filled_early(&mut self) {
-        self.is_filled = true;
     }
 
     pub(super) fn on_placed(&mut self, run: Run) {
@@ -105,7 +80,7 @@ impl<'a> Arrival<'a> {
 
     /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
     /// a page had no local data that an earlier effect could read.
-    pub(super) fn prepare(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
+    pub(super) fn prepare(&mut self, files: &mut FileCache<'_>, effects: &[Effect]) {
         self.forget_prepared();
         for store in effects.iter().filter_map(Store::of) {
             if let Some(file) = files.get(store.page) {
@@ -122,14 +97,13 @@ impl<'a> Arrival<'a> {
             return;
         }
         if effects.len() >= BATCH_PAGES_MIN {
-            self.store_run(files, effects, is_read_grant);
+            self.store_run(files, effects);
         }
     }
 
     /// Must follow the effects of a step, since `prepared` says nothing about those of the next.
     pub(super) fn forget_prepared(&mut self) {
         self.prepared = None;
-        self.is_unchanged = false;
     }
 
     fn is_prepared(&self, page: PageId) -> bool {
@@ -140,7 +114,7 @@ impl<'a> Arrival<'a> {
         run.overlaps(Run::single(page))
     }
 
-    fn store_run(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
+    fn store_run(&mut self, files: &mut FileCache<'_>, effects: &[Effect]) {
         let mut stores = effects.iter().filter_map(Store::of);
         let Some(Store { page: first, source }) = stores.next() else { return };
         let mut pages = 1;
@@ -155,9 +129,9 @@ impl<'a> Arrival<'a> {
             return;
         }
         let is_stored = match source {
-            Source::Payload => self
-                .payload_bytes(first, pages)
-                .is_some_and(|bytes| self.is_filled || file.frames().fill(first, bytes)),
+            Source::Payload => {
+                self.payload_bytes(first, pages).is_some_and(|bytes| file.frames().fill(first, bytes))
+            }
             Source::Zeros => fill_with_zeros(file, first, pages),
         };
         if !is_stored {
@@ -166,7 +140,6 @@ impl<'a> Arrival<'a> {
         self.prepared = Some(Run { first, pages: pages as u16 });
         if source == Source::Payload {
             self.metrics.pages_received.add(pages as u64);
-            self.is_unchanged = is_read_grant;
         }
     }
 
@@ -254,12 +227,6 @@ impl<'a> Arrival<'a> {
         }
     }
 
-    /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
-    /// cache, and reading it avoids faulting in the frame.
-    pub(super) fn unchanged_payload(&self, page: PageId) -> Option<&'a [u8]> {
-        if self.is_unchanged && self.is_prepared(page) { self.payload_bytes(page, 1) } else { None }
-    }
-
     /// Returns some pages of the payload, unless one of them is missing or poisoned.
     fn payload_bytes(&self, first: PageId, pages: usize) -> Option<&'a [u8]> {
         let payload = self.payload?;
@@ -336,7 +303,7 @@ mod tests {
         let metrics = Metrics::default();
         let mut files = FileCache::new(&table);
         let mut arrival = Arrival::new(&metrics, Mutated::default());
-        arrival.prepare(&mut files, &effects, false);
+        arrival.prepare(&mut files, &effects);
         arrival.zero(&mut files, other.page(0));
         let mut byte = [1];
         assert!(other.frames().read(other.page(0), &mut byte));

@@ -55,7 +55,6 @@ impl ShardContext<'_> {
 
     /// Performs one page of an access that the engine has permitted.
     pub(super) fn copy_page(&mut self, page: PageId, access: &Arc<Access>) {
-        debug_assert!(self.shard.staging.get(page).is_none(), "{page:?} is not in its frame");
         if access.fetches_replicas() {
             self.shard.pages.keep(page);
         } else if access.mode() == Mode::Write && access.mapper() == MapperId::DIRECT {
@@ -68,14 +67,7 @@ impl ShardContext<'_> {
         if must_overwrite {
             frames.clear_poison(page);
         }
-        let copied = match self.arrival.unchanged_payload(page) {
-            // The frame is not read, but the page must still be current and not poisoned.
-            Some(bytes) if access.mode() == Mode::Read => frames.with_frame(page, |_| {
-                access.read_from(page.index, bytes);
-                Ok(true)
-            }),
-            _ => frames.with_frame(page, |frame| access.copy(page.index, frame)),
-        };
+        let copied = frames.with_frame(page, |frame| access.copy(page.index, frame));
         if must_overwrite && copied != Some(true) {
             frames.poison(page);
         }

@@ -2,7 +2,6 @@
 
 use smallvec::SmallVec;
 
-use super::arrival::is_read_grant;
 use super::{HeldBackPage, PageTimer, ShardContext};
 use crate::coherence::{Effect, Effects, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, Token};
 use crate::pager::error::PagerError;
@@ -36,7 +35,6 @@ impl ShardContext<'_> {
 
     /// Applies one input and performs its effects.
     pub(super) fn step(&mut self, input: Input) {
-        let is_read_grant = is_read_grant(&input);
         let has_snapshot = self.shard.snapshot.before_step(&self.shard.pages);
         let Some(engine) = self.shard.pages.engine_mut() else { return };
         let mut effects = Effects::default();
@@ -50,8 +48,7 @@ impl ShardContext<'_> {
             arrived = self.snapshot().before_effects(effects.as_slice());
         }
         self.spill().discard_blocks(effects.as_slice());
-        self.frames().drain_staging(effects.as_slice());
-        self.arrival.prepare(&mut self.files, effects.as_slice(), is_read_grant);
+        self.arrival.prepare(&mut self.files, effects.as_slice());
         self.perform_all(&mut effects);
         self.arrival.forget_prepared();
 

@@ -1,27 +1,23 @@
-//! Follows the contents of pages on their way out: from the memfd to the staging buffer, into a message, and
-//! finally to a spare frame that is freed.
+//! Follows the contents of pages on their way out: from the memfd to the pool, into a message, and finally to a
+//! spare frame that is freed.
 
 use scios::limits::PAGE_BYTES;
 
 use super::page_states::PageStates;
 use super::section::FileCache;
 use super::spare_frames::SpareFrames;
-use super::staging::StagingBuffer;
 use super::{ShardContext, ShardEnv};
-use crate::coherence::{Effect, PageId, PageState};
+use crate::coherence::PageId;
 use crate::failpoint::{self, Step};
 use crate::pager::file::{File, FrameList, Run, coalesce, inode_of};
 use crate::pager::limits::{PUNCH_PAGES_MAX, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
-use crate::pager::mutation::Mutation;
 
 /// Where the contents of a page go when it is unmapped, which takes its frame out of the memfd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnmapTo {
     /// The page is about to be mapped again.
     Memfd,
-    /// The page may be about to be sent. Otherwise it returns to the memfd.
-    Staging,
-    /// The page will probably be evicted later. The kernel then has no frame to allocate and free.
+    /// The page will probably leave this node. The kernel then has no frame to allocate and free.
     Pool,
 }
 
@@ -29,7 +25,6 @@ pub(crate) struct FrameHandler<'s, 'a> {
     env: &'a ShardEnv,
     pages: &'s PageStates,
     files: &'s mut FileCache<'a>,
-    staging: &'s mut StagingBuffer,
     spare: &'s mut SpareFrames,
 }
 
@@ -39,27 +34,16 @@ impl<'a> ShardContext<'a> {
             env: self.env,
             pages: &self.shard.pages,
             files: &mut self.files,
-            staging: &mut self.shard.staging,
             spare: &mut self.shard.spare,
         }
     }
 }
 
-/// Returns the page whose frame an effect may read or write. Only a send can use the staging buffer instead.
-fn accessed_page(effect: &Effect) -> Option<PageId> {
-    match *effect {
-        Effect::Install { page, .. }
-        | Effect::Patch { page, .. }
-        | Effect::Fill { page }
-        | Effect::Zero { page } => Some(page),
-        _ => None,
-    }
-}
-
-/// Staging and sending.
+/// Unmapping and sending.
 impl FrameHandler<'_, '_> {
-    /// Unmaps a run from all processes and returns the pages for which that failed.
-    pub(super) fn punch_out(&mut self, file: &File, run: Run, to: UnmapTo) -> Vec<PageId> {
+    /// Unmaps a claimed run from all processes and returns the pages for which that failed.
+    pub(crate) fn unmap(&mut self, run: Run, to: UnmapTo) -> Vec<PageId> {
+        let Some(file) = self.env.files.get(inode_of(run.first)) else { return Vec::new() };
         let processes = &self.env.processes;
         let mut stuck = Vec::new();
         let mut rest = Some(run);
@@ -68,9 +52,8 @@ impl FrameHandler<'_, '_> {
             let mapped = run.iter().take(PUNCH_PAGES_MAX as usize).take_while(may_be_mapped).count() as u32;
             let mut handled = 0;
             if mapped > 0 {
-                handled = file.frames().punch_out(run.first, mapped, to == UnmapTo::Pool, |page, bytes| {
+                handled = file.frames().punch_out(run.first, mapped, to == UnmapTo::Pool, |page| {
                     processes.on_unmapped(file.inode(), page.index);
-                    to == UnmapTo::Staging && self.staging.put(page, bytes)
                 });
                 if handled == 0 {
                     stuck.push(run.first);
@@ -82,40 +65,6 @@ impl FrameHandler<'_, '_> {
         stuck
     }
 
-    /// Moves staged pages back into frames, or discards them if they have left. `effects` are the pending
-    /// effects of the current step.
-    pub(crate) fn drain_staging(&mut self, effects: &[Effect]) {
-        if self.staging.is_empty() {
-            return;
-        }
-        // A single step may both send and free a page. The send then needs it in its frame.
-        let is_sending = effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Send { message, .. } if message.body.carries_pages()));
-        for page in self.staging.pages() {
-            let state = self.pages.get(page).map(|view| view.state);
-            // The state is that after the step, which may serve a local read or write before the page leaves.
-            let is_accessed = effects.iter().any(|effect| accessed_page(effect) == Some(page))
-                && !self.env.mutated.by(Mutation::AccessWhileStaged);
-            // A page in transit to a new owner stays staged, in case the transfer fails.
-            if !is_accessed && state.is_some_and(PageState::is_in_transfer) {
-                continue;
-            }
-            let Some(staged) = self.staging.take(page) else { continue };
-            let Some(file) = self.env.files.get(inode_of(page)) else { continue };
-            let needs_frame = is_sending || is_accessed;
-            if state.is_none() && !needs_frame {
-                file.frames().uncharge(page);
-            } else if needs_frame || !effects.contains(&Effect::Free { page }) {
-                let mut bytes = [0; PAGE_BYTES];
-                match staged.read_to(&mut bytes) {
-                    Ok(()) => file.frames().put(page, &bytes),
-                    Err(_) => file.frames().poison(page),
-                }
-            }
-        }
-    }
-
     /// Collects the payload of an outgoing message from frames and the staging buffer. Returns `None` if a
     /// frame is inaccessible.
     pub(super) fn gather(&mut self, run: Run) -> Option<FrameList> {
@@ -124,17 +73,7 @@ impl FrameHandler<'_, '_> {
             return None;
         }
         let frames = file.frames();
-        let mut payload = FrameList::new();
-        if self.staging.is_empty() {
-            payload = frames.gather(run, &self.env.zeros)?;
-        } else {
-            for page in run.iter() {
-                match self.staging.get(page) {
-                    Some(staged) if file.is_current(page) => payload.push(staged.clone()),
-                    _ => payload.extend(frames.gather(Run::single(page), &self.env.zeros)?),
-                }
-            }
-        }
+        let mut payload = frames.gather(run, &self.env.zeros)?;
         if run.iter().any(|page| frames.is_poisoned(page)) {
             for page in run.iter() {
                 payload.push(self.env.flags[usize::from(frames.is_poisoned(page))].clone());
@@ -147,9 +86,6 @@ impl FrameHandler<'_, '_> {
     /// Copies whatever this node has in memory of a page, without any permission. The bytes may be outdated
     /// or torn, so only a checksum can tell what they are worth. Returns false if there are none.
     pub(crate) fn peek(&mut self, page: PageId, into: &mut [u8; PAGE_BYTES]) -> bool {
-        if let Some(staged) = self.staging.get(page) {
-            return staged.read_to(into).is_ok();
-        }
         // A spare frame counts, because the write that finds a block damaged may have invalidated this copy.
         if !self.pages.has_data(page) && !self.spare.contains(page) {
             return false;

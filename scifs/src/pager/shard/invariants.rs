@@ -21,12 +21,8 @@ enum BrokenInvariant {
     NoContents,
     #[error("a page can be used although its contents are in the spill file")]
     UnguardedBlock,
-    #[error("a spilled page has another mapper or a twin, or is staged")]
+    #[error("a spilled page has another mapper or a twin")]
     SpilledInUse,
-    #[error("a page stays staged although it is not in transfer")]
-    LeftStaged,
-    #[error("a page was staged before the snapshot had preserved it")]
-    StagedUnpreserved,
     #[error("processes can write a shared page that has no twin")]
     NoTwin,
     #[error("a twin has outlived the write access of its mapper")]
@@ -138,27 +134,17 @@ impl ShardContext<'_> {
     /// Checks that the contents are where their next user will look for them.
     fn check_place(&self, file: &File, view: &PageView<'_>) -> Result<(), BrokenInvariant> {
         let page = view.page;
-        let is_staged = self.shard.staging.get(page).is_some();
         if view.state.has_frame() || view.is_retained {
             if file.frames().spilled().get(page).is_some() {
                 if !view.is_spilled() {
                     return Err(BrokenInvariant::UnguardedBlock);
                 }
-            } else if !is_staged
-                && !file.memory().is_resident(page.index.into())
-                && !file.frames().is_poisoned(page)
-            {
+            } else if !file.memory().is_resident(page.index.into()) && !file.frames().is_poisoned(page) {
                 return Err(BrokenInvariant::NoContents);
             }
         }
-        if view.is_spilled() && (view.mappers.len() > 1 || is_staged || self.shard.twins.contains(page)) {
+        if view.is_spilled() && (view.mappers.len() > 1 || self.shard.twins.contains(page)) {
             return Err(BrokenInvariant::SpilledInUse);
-        }
-        if is_staged && !view.state.is_in_transfer() {
-            return Err(BrokenInvariant::LeftStaged);
-        }
-        if is_staged && self.shard.snapshot.needs(page) {
-            return Err(BrokenInvariant::StagedUnpreserved);
         }
         Ok(())
     }

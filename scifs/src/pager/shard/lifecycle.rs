@@ -117,8 +117,7 @@ impl ShardContext<'_> {
 
     /// Drops the frozen engine and returns its pages, which keep their frames. None may be mapped.
     pub(crate) fn retire(&mut self) -> Retained {
-        // The next membership knows neither this staging buffer nor these spare frames.
-        self.frames().drain_staging(&[]);
+        // The next membership does not know these spare frames.
         self.frames().trim_spare(0);
         self.shard.pages.retire()
     }

@@ -157,17 +157,10 @@ impl<'a> ShardContext<'a> {
         // A concurrent truncation must not let another page reuse the frames during the send.
         let _reuse_guard = self.env.files.memory().defer_reuse();
         let run = Run::of_message(&message);
-        let Some(mut payload) = self.frames().gather(run) else {
+        let Some(payload) = self.frames().gather(run) else {
             self.messages().abort_transfer(to, message.page);
             return;
         };
-        if self.try_send_late(to, run)
-            && let Some(file) = self.files.get(run.first)
-        {
-            for frames in &mut payload {
-                *frames = file.memory().lend(frames.clone());
-            }
-        }
         self.messages().send(to, message, &payload);
     }
 }

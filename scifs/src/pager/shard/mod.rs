@@ -15,7 +15,6 @@
 mod acks;
 mod arrival;
 mod contention;
-mod copies;
 mod deferred;
 mod direct;
 mod dropped;
@@ -34,7 +33,6 @@ mod section;
 mod snapshot;
 mod spare_frames;
 mod spill;
-mod staging;
 mod tokens;
 mod transfers;
 mod turns;
@@ -50,12 +48,11 @@ use std::sync::{Arc, OnceLock};
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
-use scios::sync::{Condvar, Mutex, MutexGuard, RwLock};
+use scios::sync::{Mutex, MutexGuard, RwLock};
 
 use self::arrival::Arrival;
 use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
-use self::copies::{Claims, LateGrants};
 pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, ProcessRevocation};
 use self::dropped::DroppedSegments;
 pub(super) use self::frames::UnmapTo;
@@ -72,7 +69,6 @@ pub(super) use self::snapshot::Batch;
 pub use self::snapshot::SnapshotId;
 use self::snapshot::{ShardSnapshot, SnapshotFlags};
 use self::spare_frames::SpareFrames;
-use self::staging::StagingBuffer;
 use self::transfers::{Landings, Outbox};
 use self::turns::Turns;
 use self::twins::Twins;
@@ -81,7 +77,7 @@ use crate::coherence::{Engine, MemberNo, Message, PageId, SegmentId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
-use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
+use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
 use crate::pager::mutation::Mutated;
@@ -94,13 +90,11 @@ struct Shard {
     pages: PageStates,
     pending: PendingFaults,
     message_queues: MessageQueues,
-    claims: Claims,
     outbox: Outbox,
     landings: Landings,
     revocations: Revocations,
     inactive: InactivePages,
     spare: SpareFrames,
-    staging: StagingBuffer,
     twins: Twins,
     turns: Turns,
     snapshot: ShardSnapshot,
@@ -142,7 +136,6 @@ pub(super) struct ShardContext<'a> {
     /// The message that the engine is handling, for the report of a violation.
     received: Option<Message>,
     follow_ups: FollowUps,
-    late: LateGrants,
     /// Granted faults that may map several pages. They complete after all effects of the current step.
     fault_arounds: Vec<GrantedFault>,
 }
@@ -150,7 +143,6 @@ pub(super) struct ShardContext<'a> {
 /// All shards of this node.
 pub(super) struct Shards {
     shards: Box<[Mutex<Shard>]>,
-    claim_ended: [Condvar; SHARDS],
     /// The memory of each engine, updated under its shard lock.
     charges: Vec<MetadataCharge>,
     /// One queue per shard, outside the shard lock.
@@ -221,16 +213,8 @@ impl Shards {
             mutated,
         };
 
-        let staging_bytes = STAGING_PAGES * PAGE_BYTES;
-        let region = Region::new("scifs-staging", (SHARDS * staging_bytes) as u64)?;
-        let mut shards = Vec::with_capacity(SHARDS);
-        for index in 0..SHARDS {
-            let staging = StagingBuffer::new(&region.slice((index * staging_bytes) as u64, staging_bytes)?);
-            shards.push(Mutex::new(Shard { staging, ..Shard::default() }));
-        }
         Ok(Self {
-            shards: shards.into(),
-            claim_ended: [const { Condvar::new() }; SHARDS],
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             charges: (0..SHARDS).map(|_| files.memory().charge_metadata(0)).collect(),
             writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
             entered: [const { AtomicBool::new(false) }; SHARDS],
@@ -270,7 +254,6 @@ impl Shards {
         deferred: &mut DeferredActions,
         f: impl FnOnce(&mut ShardContext<'_>) -> T,
     ) -> T {
-        self.wait_for_claims(&mut shard, index, scope);
         // Load first, to keep the cache line shared.
         if !self.entered[index].load(Ordering::Relaxed) {
             self.entered[index].store(true, Ordering::Relaxed);
@@ -285,7 +268,6 @@ impl Shards {
             arrival: Arrival::new(&self.env.metrics, self.env.mutated),
             received: None,
             follow_ups: FollowUps::default(),
-            late: LateGrants::default(),
             fault_arounds: Vec::new(),
         };
         // The kernel considers these writebacks complete, so nothing may see the frames without them.
@@ -303,18 +285,13 @@ impl Shards {
         let result = f(&mut context);
 
         context.advance_outbox();
-        if context.shard.claims.is_empty() && context.late.is_empty() {
-            context.frames().limit_spare();
-        }
+        context.frames().limit_spare();
         context.check_invariants();
         self.charges[index].set(context.shard.heap_bytes());
         self.busy_pages[index].store(context.engine().map_or(0, Engine::busy_pages), Ordering::Relaxed);
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.files.replace(None);
         }
-        let late = std::mem::take(&mut context.late);
-        drop(context);
-        self.send_late_grants(&mut shard, index, late);
         result
     }
 
@@ -386,9 +363,9 @@ impl Shards {
         self.entered[index].swap(false, Ordering::Relaxed)
     }
 
-    /// Returns whether a thread holds the shard's lock, or a claim that others may have to wait for.
+    /// Returns whether a thread holds the shard's lock.
     pub(super) fn is_locked(&self, index: usize) -> bool {
-        self.shards[index].try_lock().is_none_or(|shard| !shard.claims.is_empty())
+        self.shards[index].try_lock().is_none()
     }
 
     /// Handles a coherence message, or queues it if it is a non-urgent ack.
@@ -411,12 +388,7 @@ impl Shards {
         }
         // Only an urgent message may overtake the queued acks.
         let scope = message.is_urgent().then_some(Run::of_message(&message));
-        let is_filled = self.fill_early(&mut shard, index, &message, payload);
         self.enter(shard, index, scope, Some(payload), deferred, |shard| {
-            if is_filled {
-                shard.arrival.on_filled_early();
-            }
-            shard.allow_late_grants();
             shard.on_message(node, message, payload)
         });
     }
@@ -426,7 +398,6 @@ impl Shards {
         for (index, shard) in self.shards.iter().enumerate() {
             if let Some(shard) = shard.try_lock()
                 && shard.message_queues.has_queued_acks()
-                && shard.claims.is_empty()
             {
                 self.enter(shard, index, None, None, deferred, |_| {});
             }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::coherence::{
-    Config, Effect, Engine, MapperId, MemberNo, Mode, PageId, PageView, Retained, SegmentId, View,
+    Config, Effect, Engine, MapperId, MemberNo, Mode, PageId, PageState, PageView, Retained, SegmentId, View,
 };
 use crate::pager::file::{Run, pages_of};
 
@@ -127,6 +127,16 @@ impl PageStates {
         let Some((engine, last)) = self.engine().zip(run.last()) else { return false };
         let views = engine.pages_in(run.first..=last);
         views.filter(|view| view.state.has_frame() && !view.is_spilled()).count() == usize::from(run.pages)
+    }
+
+    /// Returns whether a page's frame holds nothing of value, and will be kept until the page arrives.
+    pub(super) fn awaits_contents(&self, page: PageId) -> bool {
+        self.get(page).is_some_and(|view| {
+            matches!(view.state, PageState::ReadPending | PageState::WritePending)
+                && !view.is_retained
+                && !view.is_kept
+                && view.mappers.is_empty()
+        })
     }
 
     /// Returns whether a mapper may get a permission without waiting.

@@ -11,7 +11,7 @@ use super::revocations::Revocations;
 use super::section::{Clock, FileCache, FollowUps};
 use super::snapshot::ShardSnapshot;
 use super::twins::Twins;
-use super::{DeferredActions, ProcessRevocation, ShardContext, ShardEnv, UnmapTo};
+use super::{DeferredActions, ProcessRevocation, ShardContext, ShardEnv};
 use crate::coherence::{Input, MapperId, Mode, PageId};
 use crate::failpoint::{self, Step};
 use crate::pager::error::PagerError;
@@ -139,18 +139,6 @@ impl<'a> ShardContext<'a> {
         self.register_mapping(Run { first, pages: mappable as u16 }, fault.mode);
         let is_registered = |page: &PageId| self.shard.pages.process_mode(*page) == Some(fault.mode);
         preceding().take(mappable).take_while(is_registered).count() as u32
-    }
-
-    /// Unmaps a claimed run from all processes and returns the pages for which that failed.
-    pub(crate) fn unmap(&mut self, run: Run, to: UnmapTo) -> Vec<PageId> {
-        let Some(file) = self.env.files.get(inode_of(run.first)) else { return Vec::new() };
-        if to == UnmapTo::Staging {
-            // A snapshot does not read from the staging buffer.
-            for page in run.iter() {
-                self.snapshot().preserve(page);
-            }
-        }
-        self.frames().punch_out(&file, run, to)
     }
 
     /// Reports a finished revocation to the engine and allows the pages to be mapped again.

@@ -38,7 +38,6 @@ impl<'a> ShardContext<'a> {
     pub(crate) fn begin_spill(&mut self, run: Run, copies: &mut [[u8; PAGE_BYTES]]) -> Vec<PageId> {
         let mut pages = Vec::new();
         let Some(file) = self.files.get(run.first).cloned() else { return pages };
-        self.frames().drain_staging(&[]);
         for page in run.iter() {
             let is_idle = self.shard.pages.is_accessible(page, MapperId::DISK, Mode::Read)
                 && self.shard.pages.is_unmapped(page)

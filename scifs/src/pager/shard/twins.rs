@@ -106,8 +106,6 @@ impl<'a> ShardContext<'a> {
         if pages.is_empty() {
             return;
         }
-        // Twins are compared with frames, and the revocation may have staged the pages.
-        self.frames().drain_staging(&[]);
         let diffs = self.twins().scan(&pages).diffs;
         self.submit_diffs(diffs, &pages);
     }

@@ -28,7 +28,7 @@ fn writes_are_visible_remotely_across_page_and_extent_boundaries() {
     assert_eq!(a.read(8, 0, 1).unwrap(), [0]);
 }
 
-/// Long grants are copied with their shards unlocked, while other threads request the same pages.
+/// Other threads request the same pages meanwhile.
 #[test]
 fn long_grants_never_tear_a_page_or_bring_back_an_old_one() {
     const BYTES: usize = 96 * PAGE_BYTES;

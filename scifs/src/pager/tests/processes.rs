@@ -133,7 +133,7 @@ fn access_departing_page(start_access: impl FnOnce(&Node)) -> Cluster {
         start_access(owner);
         owner.pager.dispatcher().with_shard(shard_of(page), |shard| {
             shard.input(Input::Hold { page, until: Nanos::monotonic() + TIMEOUT });
-            assert_eq!(shard.unmap(Run::single(page), UnmapTo::Staging), []);
+            assert_eq!(shard.frames().unmap(Run::single(page), UnmapTo::Pool), []);
             shard.finish_unmap(Run::single(page), None);
         });
     });

@@ -115,11 +115,10 @@ impl Rpc {
         kind: u16,
         epoch_bound: bool,
         payload: &[u8],
-        body: &[RegionSlice],
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             writer.raw(payload);
-            self.one_way_written(SendOrder::InOrder, peer, kind, epoch_bound, writer, body)
+            self.one_way_written(SendOrder::InOrder, peer, kind, epoch_bound, writer, &[])
         })
     }
 

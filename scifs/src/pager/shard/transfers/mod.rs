@@ -34,7 +34,6 @@ impl ShardContext<'_> {
         if !self.lane(from).is_some_and(|link| link.accept(transfer.epoch.0)) {
             return;
         }
-        self.allow_late_grants();
         match step {
             TransferStep::Announce => self.on_announced(node, from, transfer),
             TransferStep::Keys(targets) => self.on_keys(from, transfer, &targets),

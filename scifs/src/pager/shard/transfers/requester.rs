@@ -87,7 +87,7 @@ impl ShardContext<'_> {
 
     fn open_frames(&mut self, supplier: NodeId, from: MemberNo, transfer: Transfer) -> Option<Landing> {
         let run = transfer.run;
-        if !self.shard.may_fill_early(run, transfer.epoch)
+        if !self.may_fill_early(run, transfer.epoch)
             || self.shard.landings.0.len() >= TRANSFER_QUEUE_MAX
             || self.shard.landings.is_any_open(run)
         {
@@ -102,6 +102,14 @@ impl ShardContext<'_> {
             let keys = pieces.iter().map(|piece| connection.open(piece)).collect::<Option<_>>()?;
             Some(Landing { supplier, transfer, file: Some(Arc::clone(file)), pieces, keys })
         })
+    }
+
+    /// Returns whether the contents of a grant may enter their frames before the engine has seen it.
+    fn may_fill_early(&self, run: Run, epoch: Epoch) -> bool {
+        // A snapshot may still need what the frames held before.
+        self.shard.pages.serving_engine().is_some_and(|engine| engine.epoch() == epoch)
+            && !self.shard.snapshot.is_active()
+            && run.iter().all(|page| self.shard.pages.awaits_contents(page))
     }
 
     pub(super) fn on_cancelled(&mut self, node: NodeId, transfer: Transfer) {

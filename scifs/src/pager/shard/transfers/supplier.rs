@@ -12,7 +12,6 @@ use crate::pager::net::transfer::{Target, Transfer, TransferStep};
 use crate::pager::shard::ShardContext;
 use crate::pager::shard::page_states::PageStates;
 use crate::pager::shard::section::FileCache;
-use crate::pager::shard::staging::StagingBuffer;
 
 /// Returns whether granted pages can still be read later ("Stable frames" in `coherence/PROTOCOL.md`).
 fn is_stable(files: &mut FileCache<'_>, pages: &PageStates, run: Run) -> bool {
@@ -20,8 +19,8 @@ fn is_stable(files: &mut FileCache<'_>, pages: &PageStates, run: Run) -> bool {
 }
 
 /// Returns whether a run consists of nothing but frames, in few pieces.
-fn can_write(file: &File, staging: &StagingBuffer, run: Run) -> bool {
-    run.iter().all(|page| staging.get(page).is_none() && !file.frames().is_poisoned(page))
+fn can_write(file: &File, run: Run) -> bool {
+    run.iter().all(|page| !file.frames().is_poisoned(page))
         && file.frames().pin(run, |pieces| Some(is_worth_pinning(run, &pieces))) == Some(true)
 }
 
@@ -37,13 +36,11 @@ impl ShardContext<'_> {
     pub(in crate::pager::shard) fn try_delay(&mut self, to: MemberNo, message: Message) -> Option<Message> {
         let has_data = message.body.carries_pages();
         let is_behind = self.shard.outbox.has_messages_for(to);
-        // Only a full grant can be the start of a long run. A staged one would keep the rest from being
-        // written.
+        // Only a full grant can be the start of a long run.
         let may_start_transfer = || {
             has_data
                 && message.run == message.body.run_max()
                 && self.lane(to).is_some_and(|link| link.one_sided().is_some())
-                && self.shard.staging.get(message.page).is_none()
         };
         if !is_behind && !may_start_transfer() {
             return Some(message);
@@ -82,8 +79,7 @@ impl ShardContext<'_> {
             return;
         }
         let Self { shard, files, .. } = self;
-        let staging = &shard.staging;
-        let is_writable = |run: Run| files.get(run.first).is_some_and(|file| can_write(file, staging, run));
+        let is_writable = |run: Run| files.get(run.first).is_some_and(|file| can_write(file, run));
         for (to, transfer) in shard.outbox.announce(is_writable) {
             self.send_step(to, transfer, TransferStep::Announce);
         }
@@ -127,7 +123,7 @@ impl ShardContext<'_> {
         if !is_stable(&mut self.files, &self.shard.pages, run) {
             return None;
         }
-        let file = self.files.get(run.first).filter(|file| can_write(file, &self.shard.staging, run))?;
+        let file = self.files.get(run.first).filter(|file| can_write(file, run))?;
         failpoint::stop_before(Step::Write);
         let mut rest = Some(run);
         for target in targets {

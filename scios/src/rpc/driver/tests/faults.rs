@@ -56,7 +56,7 @@ fn malformed_frame_only_closes_the_connection() {
 #[test]
 fn malformed_one_way_message_closes_the_connection() {
     let nodes = Nodes::new();
-    nodes.a.rpc.one_way_bytes(nodes.b.id, Notice::KIND, false, b"short", &[]).unwrap();
+    nodes.a.rpc.one_way_bytes(nodes.b.id, Notice::KIND, false, b"short").unwrap();
     nodes.run_until(|n| n.a.recorder.has("down 2: closed"));
 }
 
