@@ -69,7 +69,7 @@ fn current_pages(file: &File, indexes: &RoaringBitmap) -> impl Iterator<Item = P
 fn unkeep(shard: &mut ShardContext<'_>, pages: Vec<PageId>, is_replica: impl Fn(u64, u32) -> bool) {
     for page in pages {
         if shard.pages().is_kept(page) && !is_replica(inode_of(page), page.extent().index) {
-            shard.unkeep(page);
+            shard.writes().unkeep(page);
         }
     }
 }

@@ -83,8 +83,9 @@ impl PagerService {
     fn on_transfer(&self, node: NodeId, message: TransferMessage) {
         let shards = self.dispatcher.shards();
         let run = message.transfer.run;
-        self.dispatcher
-            .run(|deferred| shards.with_run(run, deferred, |shard| shard.on_transfer(node, message)));
+        self.dispatcher.run(|deferred| {
+            shards.with_run(run, deferred, |shard| shard.transfers().on_transfer(node, message))
+        });
     }
 }
 

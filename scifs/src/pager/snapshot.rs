@@ -86,7 +86,7 @@ impl Snapshot {
             let writable = self.dispatcher.with_shard(index, |shard| shard.snapshot().take_writable());
             for (extent, mask) in writable.extents() {
                 let mut pages: Vec<_> = mask.offsets().map(|offset| extent.page(offset)).collect();
-                self.dispatcher.with_shard(index, |shard| pages.retain(|page| shard.protect(*page)));
+                self.dispatcher.with_shard(index, |shard| pages.retain(|page| shard.writes().protect(*page)));
                 // The revocations run between these two calls, while the shard is unlocked.
                 pass.is_incomplete |=
                     self.dispatcher.with_shard(index, |shard| shard.snapshot().recheck_writable(&pages));

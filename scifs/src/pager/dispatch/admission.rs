@@ -58,7 +58,7 @@ impl Admission {
                 admitted.pages += 1;
             }
         }
-        self.shards.with_run(admitted, deferred, |shard| shard.start_access(access, admitted));
+        self.shards.with_run(admitted, deferred, |shard| shard.direct().start_access(access, admitted));
         for PageId { index, .. } in run.iter().skip(admitted.pages.into()) {
             let page = file.generations().page_for_request(index);
             self.park(page, mode, access.started_at, access.part(index), deferred);
@@ -69,7 +69,9 @@ impl Admission {
         let page = fault.file.generations().page_for_request(fault.page);
         let mode = fault.mode();
         if self.reserve_frame(&fault.file, page, mode, true) {
-            self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));
+            self.shards.with_run(Run::single(page), deferred, |shard| {
+                shard.cache_requests().start_cache_fault(page, fault)
+            });
         } else {
             self.park(page, mode, fault.started_at, PageRequest::Cache(fault), deferred);
         }
@@ -78,7 +80,9 @@ impl Admission {
     pub(crate) fn submit_process_fault(&self, fault: ProcessFault, deferred: &mut DeferredActions) {
         let page = fault.file.generations().page_for_request(fault.range.page);
         if self.reserve_frame(&fault.file, page, fault.mode, true) {
-            self.shards.with_run(Run::single(page), deferred, |shard| shard.start_process_fault(page, fault));
+            self.shards.with_run(Run::single(page), deferred, |shard| {
+                shard.process_requests().start_process_fault(page, fault)
+            });
         } else {
             self.park(page, fault.mode, fault.started_at, PageRequest::Process(fault), deferred);
         }

@@ -114,7 +114,10 @@ impl CacheRevoker {
             for part in coalesce(run.iter().filter(is_current).collect::<SmallVec<[_; 2]>>()) {
                 self.invalidate(part, file);
             }
-            if self.shards.with_run(run, deferred, |shard| shard.finish_invalidation(run, file)) {
+            if self
+                .shards
+                .with_run(run, deferred, |shard| shard.cache_requests().finish_invalidation(run, file))
+            {
                 break;
             }
         }

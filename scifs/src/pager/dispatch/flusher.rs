@@ -42,7 +42,7 @@ impl Dispatcher {
             return false;
         }
         for index in (0..SHARDS).filter(|index| self.shards.has_twins(*index)) {
-            self.with_shard(index, |shard| shard.send_early_diffs());
+            self.with_shard(index, |shard| shard.diffs().send_early_diffs());
         }
         releases.early_diffs().are_waiting()
     }
@@ -105,7 +105,7 @@ impl Dispatcher {
                 if may_block {
                     releases.wait_for_window();
                 }
-                after = self.with_shard(index, |shard| shard.flush_twins(after));
+                after = self.with_shard(index, |shard| shard.diffs().flush_twins(after));
                 if after.is_none() {
                     break;
                 }
@@ -127,7 +127,7 @@ impl Dispatcher {
         generations.dedup();
         for generation in generations {
             let pages = pages_in_generation(file.inode(), generation, pages);
-            let pin = || self.with_each_shard(|shard| shard.pin(pages.clone())).contains(&true);
+            let pin = || self.with_each_shard(|shard| shard.diffs().pin(pages.clone())).contains(&true);
             // A pass reports the revocations that it starts. They have usually completed by the next one, so
             // only wait after that.
             while pin() && pin() {

@@ -76,7 +76,7 @@ impl ProcessRevoker {
                 None => Vec::new(),
             };
             if stuck.is_empty() {
-                shard.finish_unmap(run, left);
+                shard.process_requests().finish_unmap(run, left);
             }
             stuck
         });
@@ -90,6 +90,6 @@ impl ProcessRevoker {
                 return;
             }
         }
-        self.shards.with(index, deferred, |shard| shard.finish_unmap(run, left));
+        self.shards.with(index, deferred, |shard| shard.process_requests().finish_unmap(run, left));
     }
 }

@@ -95,7 +95,7 @@ impl Dispatcher {
     pub(crate) fn protect(self: &Arc<Self>, pages: impl IntoIterator<Item = PageId>) {
         let mut pending = Vec::new();
         self.with_each_extent(pages, |shard, mut pages| {
-            pages.retain(|page| shard.protect(*page));
+            pages.retain(|page| shard.writes().protect(*page));
             if !pages.is_empty() {
                 pending.push(pages);
             }
@@ -117,7 +117,9 @@ impl Dispatcher {
     /// ended.
     pub(super) fn wait_until_protected(self: &Arc<Self>, mut pages: Vec<PageId>) {
         while let Some(&first) = pages.first() {
-            self.with_shard(shard_of(first), |shard| pages.retain(|page| shard.is_protecting(*page)));
+            self.with_shard(shard_of(first), |shard| {
+                pages.retain(|page| shard.writes().is_protecting(*page))
+            });
             if !pages.is_empty() {
                 self.cache.wait_for_progress();
             }

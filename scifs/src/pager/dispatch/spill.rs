@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::memory::{SpillBuffer, SpillFile};
 
 use super::Dispatcher;
-use crate::coherence::PageId;
+use crate::coherence::{MapperId, Mode, PageId};
 use crate::pager::file::{SpilledPage, coalesce};
 use crate::pager::limits::SPILL_LOAD_PAGES_MAX;
 use crate::pager::shard::shard_of;
@@ -31,8 +31,13 @@ impl Dispatcher {
         for run in coalesce(Vec::from_iter(pages)) {
             let shard = shard_of(run.first);
             let position = count;
-            let pages =
-                self.with_shard(shard, |shard| shard.begin_spill(run, &mut buffer.pages()[position..]));
+            let pages = self.with_shard(shard, |shard| {
+                let mut pages = shard.spill().copy_idle_pages(run, &mut buffer.pages()[position..]);
+                for run in coalesce(&mut pages) {
+                    shard.speculative_fault(run, MapperId::DISK, Mode::Read);
+                }
+                pages
+            });
             count += pages.len();
             spills.push(Spill { shard, pages, position });
         }

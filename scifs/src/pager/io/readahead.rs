@@ -67,7 +67,7 @@ impl PageIo {
                     if is_reserved { run } else { Run { pages: self.admit_readahead(file, run), ..run } };
                 if admitted.pages > 0 {
                     shards.with_run(admitted, deferred, |shard| {
-                        shard.read_ahead(admitted, self.speculative_mode(mode), fetch.wanted);
+                        shard.direct().read_ahead(admitted, self.speculative_mode(mode), fetch.wanted);
                     });
                 }
                 if let Some(rest) = run.skip(admitted.pages) {
@@ -130,7 +130,7 @@ impl PageIo {
         // A concurrent truncation must not let another page reuse the frames while the kernel copies them.
         let reuse_guard = self.memory.defer_reuse();
         let granted = self.dispatcher.shards().with(shard_of(run.first), deferred, |shard| {
-            if self.gate.is_open() { shard.grant_prefill(file, run) } else { None }
+            if self.gate.is_open() { shard.cache_requests().grant_prefill(file, run) } else { None }
         })?;
         file.readahead().on_mapped(page, u32::from(granted.pages) + 1);
         Some(PrefillPages {

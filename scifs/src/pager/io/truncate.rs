@@ -89,10 +89,10 @@ fn discard(
     }
     dispatcher.with_each_shard(|shard| {
         for segments in dropped {
-            shard.forget(segments.clone(), None);
+            shard.lifecycle().forget(segments.clone(), None);
         }
         for pages in truncated {
-            shard.retry_truncated(pages.clone());
+            shard.lifecycle().retry_truncated(pages.clone());
         }
     });
 }
@@ -109,7 +109,9 @@ pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, inode: u64) {
     }
     dispatcher.run(|deferred| {
         for index in 0..SHARDS {
-            shards.with(index, deferred, |shard| shard.forget(segments(inode), Some(PagerError::Deleted)));
+            shards.with(index, deferred, |shard| {
+                shard.lifecycle().forget(segments(inode), Some(PagerError::Deleted))
+            });
         }
         // Do not wait for the last reference to be dropped, or the next write could still find memory full.
         if let Some(file) = &file {

@@ -67,9 +67,9 @@ impl Lifecycle {
         self.dispatcher.run(|deferred| {
             for index in 0..SHARDS {
                 shards.with(index, deferred, |shard| {
-                    shard.apply_view(MemberNo(me), view.clone(), &roster, &self.engine_config);
+                    shard.lifecycle().apply_view(MemberNo(me), view.clone(), &roster, &self.engine_config);
                 });
-                shards.with(index, deferred, |shard| shard.replay_early_messages());
+                shards.with(index, deferred, |shard| shard.receiver().replay_early_messages());
             }
         });
         self.gate.on_joined();
@@ -121,7 +121,7 @@ impl Lifecycle {
         self.dispatcher.run(|deferred| {
             let mut accesses = Vec::new();
             for index in 0..SHARDS {
-                accesses.extend(shards.with(index, deferred, |shard| shard.time_out_requests()));
+                accesses.extend(shards.with(index, deferred, |shard| shard.lifecycle().time_out_requests()));
             }
             // An access spans shards, so abort it only after all have cancelled its overwrites.
             for access in accesses {
@@ -165,7 +165,7 @@ impl Lifecycle {
         if !self.gate.end() {
             return;
         }
-        self.dispatcher.with_each_shard(|shard| shard.shut_down());
+        self.dispatcher.with_each_shard(|shard| shard.lifecycle().shut_down());
         self.gate.resume_held();
         self.dispatcher.shards().releases().end();
         self.dispatcher.shards().writes().end();
@@ -193,7 +193,7 @@ impl Lifecycle {
         self.end();
         // This writes the dirty pages of the page cache back to their frames.
         self.dispatcher.revoke_all();
-        let shards = self.dispatcher.with_each_shard(|shard| shard.retire());
+        let shards = self.dispatcher.with_each_shard(|shard| shard.lifecycle().retire());
         for file in self.dispatcher.shards().files().all() {
             self.cache.invalidate(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
         }
@@ -208,7 +208,8 @@ impl Lifecycle {
     /// Takes over the pages of an earlier membership, before the first view.
     pub fn adopt(&self, pages: RetainedPages) {
         let mut shards = pages.0.into_iter();
-        self.dispatcher.with_each_shard(|shard| shard.set_retained(shards.next().unwrap_or_default()));
+        self.dispatcher
+            .with_each_shard(|shard| shard.lifecycle().set_retained(shards.next().unwrap_or_default()));
     }
 
     /// Frees the adopted pages, before the first view, because they belong to another cluster.
@@ -226,7 +227,8 @@ impl Lifecycle {
             for segment in segments.unwrap_or_default() {
                 let page = PageId { segment, index: 0 };
                 if layout_of(inode_of(page)).is_none_or(|layout| !layout.has(generation_of(page))) {
-                    self.dispatcher.with_shard(index, |shard| shard.forget(segment..=segment, None));
+                    self.dispatcher
+                        .with_shard(index, |shard| shard.lifecycle().forget(segment..=segment, None));
                 }
             }
         }

@@ -26,7 +26,7 @@ impl ShardContext<'_> {
                 self.shard.unchecked.add(run);
                 // The engine may give a released page away, so it must have the mapper's last diff first.
                 if !self.shard.twins.is_empty() {
-                    self.retire_twins(run, mapper);
+                    self.diffs().retire_twins(run, mapper);
                 }
             }
             self.step(input);
@@ -42,7 +42,7 @@ impl ShardContext<'_> {
 
         // The outbox and the snapshot come first, because each of the later calls may destroy what they have
         // to copy.
-        self.protect_outbox();
+        self.sender().protect_outbox();
         let mut arrived = SmallVec::new();
         if has_snapshot {
             arrived = self.snapshot().before_effects(effects.as_slice());
@@ -52,7 +52,7 @@ impl ShardContext<'_> {
         self.perform_all(&mut effects);
         self.arrival.forget_prepared();
 
-        self.complete_fault_arounds();
+        self.process_requests().complete_fault_arounds();
         self.arrival.store_postponed(&mut self.files);
         if has_snapshot {
             self.snapshot().on_arrived(&arrived);
@@ -75,14 +75,14 @@ impl ShardContext<'_> {
                 Effect::Fill { .. } | Effect::Zero { .. } | Effect::Install { .. } => self.perform(effect),
                 _ => {
                     for (to, message) in postponed.drain(..) {
-                        self.send(to, message);
+                        self.sender().send(to, message);
                     }
                     self.perform(effect);
                 }
             }
         }
         for (to, message) in postponed {
-            self.send(to, message);
+            self.sender().send(to, message);
         }
     }
 
@@ -96,7 +96,7 @@ impl ShardContext<'_> {
             debug_assert!(!self.shard.snapshot.needs(page), "the snapshot has not preserved {page:?}");
         }
         match effect {
-            Effect::Send { to, message } => self.send(to, message),
+            Effect::Send { to, message } => self.sender().send(to, message),
             Effect::FlushAcks { member, page } => self.messages().request_ack_flush(member, page),
             Effect::Fill { page } => self.arrival.fill(&mut self.files, page),
             Effect::Zero { page } => self.arrival.zero(&mut self.files, page),
@@ -123,10 +123,12 @@ impl ShardContext<'_> {
                 self.shard.spare.push(page);
             }
             Effect::SetTimer { page, at } => {
-                self.watch_turn(page);
+                self.turns().watch_turn(page);
                 self.deferred.timers.push(PageTimer { at, shard: self.index, page });
             }
-            Effect::ProtocolViolation { peer, page, why } => self.on_protocol_violation(peer, page, why),
+            Effect::ProtocolViolation { peer, page, why } => {
+                self.violations().on_protocol_violation(peer, page, why)
+            }
             Effect::ContinueRecovery => self.deferred.recoveries.push(self.index),
             Effect::Rejoin => self.deferred.rejoin = true,
         }
@@ -135,7 +137,7 @@ impl ShardContext<'_> {
     /// Completes the request for which the engine has granted a page.
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode, token: Option<Token>) {
         if mode == Mode::Write && !mapper.is_transient() {
-            self.on_write(page);
+            self.writes().on_write(page);
             self.twins().on_write_access(page, mapper);
         }
         let Some(token) = token else { return };
@@ -159,11 +161,11 @@ impl ShardContext<'_> {
             PageRequest::Cache(fault) => self.page_cache().complete_fault(page, fault),
             PageRequest::Process(fault) => {
                 if mode == Mode::Write && !fault.local {
-                    self.begin_turn(page);
+                    self.turns().begin_turn(page);
                 }
                 self.processes().complete_fault(page, fault);
             }
-            PageRequest::Access(access, _) => self.copy_page(page, &access),
+            PageRequest::Access(access, _) => self.direct().copy_page(page, &access),
         }
     }
 
@@ -190,6 +192,14 @@ impl ShardContext<'_> {
         }
     }
 
+    /// Handles the end of a hold time.
+    pub(crate) fn on_timer(&mut self, page: PageId) {
+        if let Some(until) = self.turns().extend_turn(page) {
+            self.input(Input::Hold { page, until });
+        }
+        self.input(Input::Timer { page });
+    }
+
     /// Submits a single-page fault, and marks it as remote unless it completes immediately. Returns whether
     /// it is still pending.
     pub(super) fn fault(&mut self, page: PageId, mapper: MapperId, mode: Mode, request: PageRequest) -> bool {
@@ -202,7 +212,7 @@ impl ShardContext<'_> {
     }
 
     /// Submits a fault for which no request waits.
-    pub(super) fn speculative_fault(&mut self, run: Run, mapper: MapperId, mode: Mode) {
+    pub(crate) fn speculative_fault(&mut self, run: Run, mapper: MapperId, mode: Mode) {
         // One fault has one consistency model, so pinned pages split the run.
         let mut rest = Some(run);
         while let Some(run) = rest {

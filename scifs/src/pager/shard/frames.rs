@@ -28,13 +28,13 @@ pub(crate) struct FrameHandler<'s, 'a> {
     spare: &'s mut SpareFrames,
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn frames(&mut self) -> FrameHandler<'_, 'a> {
-        FrameHandler {
-            env: self.env,
-            pages: &self.shard.pages,
-            files: &mut self.files,
-            spare: &mut self.shard.spare,
+impl<'s, 'a> FrameHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            files: &mut context.files,
+            spare: &mut context.shard.spare,
         }
     }
 }

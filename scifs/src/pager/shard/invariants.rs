@@ -4,11 +4,12 @@
 //! freed without a step of the engine. The cost thus does not depend on how many pages the node has.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use thiserror::Error;
 
-use super::{ShardContext, violations};
+use super::section::FileCache;
+use super::{Shard, ShardContext, ShardEnv, violations};
 use crate::coherence::{Effect, Engine, MapperId, Mode, PageId, PageView};
 use crate::pager::file::{ALL_SEGMENTS, File, Run, generation_of, inode_of, pages_of};
 use crate::pager::limits::INVARIANT_SWEEP_PAGES;
@@ -78,16 +79,31 @@ impl UncheckedPages {
     }
 }
 
-impl ShardContext<'_> {
-    pub(super) fn check_invariants(&mut self) {
+/// Compares the parts of a shard with each other.
+pub(super) struct InvariantCheck<'s, 'a> {
+    env: &'a ShardEnv,
+    has_twins: &'a AtomicBool,
+    shard: &'s mut Shard,
+    files: &'s mut FileCache<'a>,
+}
+
+impl<'s, 'a> InvariantCheck<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            has_twins: &context.env.has_twins[context.index],
+            shard: context.shard,
+            files: &mut context.files,
+        }
+    }
+}
+
+impl InvariantCheck<'_, '_> {
+    pub(super) fn check(&mut self) {
         if !IS_ENABLED {
             return;
         }
-        debug_assert!(self.fault_arounds.is_empty(), "a granted fault was never completed");
-        debug_assert_eq!(
-            self.env.has_twins[self.index].load(Ordering::Relaxed),
-            !self.shard.twins.is_empty()
-        );
+        debug_assert_eq!(self.has_twins.load(Ordering::Relaxed), !self.shard.twins.is_empty());
         // A frozen engine has abandoned its transfers and diffs.
         let Some(engine) = self.shard.pages.serving_engine() else {
             self.shard.unchecked.pages.clear();

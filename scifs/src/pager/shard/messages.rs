@@ -14,6 +14,7 @@ use crate::coherence::{Body, Input, MemberNo, Message, Mode, PageId};
 use crate::pager::file::{Run, generation_of, inode_of};
 use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
+use crate::pager::net::transfer::{Transfer, TransferMessage, TransferStep};
 use crate::pager::net::wire::FlushAcks;
 use crate::peers::{Link, OutgoingMessage, Roster};
 
@@ -79,28 +80,25 @@ impl MessageQueues {
     }
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn messages(&mut self) -> MessageHandler<'_, 'a> {
-        MessageHandler {
-            env: self.env,
-            shard_index: self.index,
-            pages: &self.shard.pages,
-            clock: &self.clock,
-            files: &mut self.files,
-            message_queues: &mut self.shard.message_queues,
-            deferred: self.deferred,
-        }
+/// Passes the messages of other members to the engine.
+pub(crate) struct Receiver<'s, 'a> {
+    context: &'s mut ShardContext<'a>,
+}
+
+impl<'s, 'a> Receiver<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self { context }
     }
 
     pub(super) fn on_message(&mut self, node: NodeId, message: Message, payload: &[u8]) {
         if matches!(message.body, Body::Report(_)) {
-            self.shard.landings.on_report(node, message.epoch);
+            self.context.shard.landings.on_report(node, message.epoch);
         }
-        let Some((from, message)) = self.messages().accept(node, message, payload) else { return };
-        self.env.contention.on_received(&message, payload, self.clock.now());
+        let Some((from, message)) = self.context.messages().accept(node, message, payload) else { return };
+        self.context.env.contention.on_received(&message, payload, self.context.clock.now());
         let run = Run::of_message(&message);
         if message.body.carries_pages()
-            && let Some(file) = self.files.get(run.first)
+            && let Some(file) = self.context.files.get(run.first)
         {
             // Before the engine wakes the reader, whose next fault depends on this.
             file.readahead().on_received(run.first.index, run.pages.into());
@@ -110,58 +108,49 @@ impl<'a> ShardContext<'a> {
             file.doubts().on_received(payload);
         }
         let is_offer = is_eviction(&message);
-        self.received = Some(message.without_lists());
-        self.input(Input::Message { from, message });
-        self.received = None;
+        self.context.received = Some(message.without_lists());
+        self.context.input(Input::Message { from, message });
+        self.context.received = None;
         // The engine may not want the pages, and then nothing else would free their reserved frames.
         if is_offer {
             for page in run.iter() {
-                self.shard.spare.push(page);
+                self.context.shard.spare.push(page);
             }
         }
     }
 
     /// Retries the early messages after a view change. Those from unknown senders are queued again.
     pub(crate) fn replay_early_messages(&mut self) {
-        for (node, message) in self.shard.message_queues.early.take() {
+        for (node, message) in self.context.shard.message_queues.early.take() {
             self.on_message(node, message, &[]);
         }
     }
 
     /// Processes the whole batch of queued acks if any of them concerns `scope`.
     pub(super) fn process_queued_acks(&mut self, scope: Option<Run>) {
-        if !self.shard.message_queues.incoming_acks.overlaps(scope) {
+        if !self.context.shard.message_queues.incoming_acks.overlaps(scope) {
             return;
         }
-        let mut acks = std::mem::take(&mut self.shard.message_queues.incoming_acks);
+        let mut acks = std::mem::take(&mut self.context.shard.message_queues.incoming_acks);
         for (node, ack) in acks.drain() {
             self.on_message(node, ack, &[]);
         }
         // Reuse the allocation.
-        self.shard.message_queues.incoming_acks = acks;
+        self.context.shard.message_queues.incoming_acks = acks;
     }
+}
 
-    /// Performs a `Send` effect.
-    pub(super) fn send(&mut self, to: MemberNo, message: Message) {
-        if let Some(message) = self.try_delay(to, message) {
-            self.send_now(to, message);
+impl<'s, 'a> MessageHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            shard_index: context.index,
+            pages: &context.shard.pages,
+            clock: &context.clock,
+            files: &mut context.files,
+            message_queues: &mut context.shard.message_queues,
+            deferred: context.deferred,
         }
-    }
-
-    /// Passes a message to its link, together with the pages that it carries.
-    pub(super) fn send_now(&mut self, to: MemberNo, message: Message) {
-        if !message.body.carries_pages() {
-            self.messages().send(to, message, &[]);
-            return;
-        }
-        // A concurrent truncation must not let another page reuse the frames during the send.
-        let _reuse_guard = self.env.files.memory().defer_reuse();
-        let run = Run::of_message(&message);
-        let Some(payload) = self.frames().gather(run) else {
-            self.messages().abort_transfer(to, message.page);
-            return;
-        };
-        self.messages().send(to, message, &payload);
     }
 }
 
@@ -258,11 +247,11 @@ impl MessageHandler<'_, '_> {
 /// Sending.
 impl MessageHandler<'_, '_> {
     /// Returns the link for all of this shard's messages to a member, which keeps them in order.
-    fn link(&self, member: MemberNo) -> Option<&Link> {
+    pub(super) fn link(&self, member: MemberNo) -> Option<&Link> {
         self.message_queues.roster.lane(member, self.shard_index)
     }
 
-    fn send(&mut self, to: MemberNo, mut message: Message, payload: &[RegionSlice]) {
+    pub(super) fn send(&mut self, to: MemberNo, mut message: Message, payload: &[RegionSlice]) {
         if is_shard_wide(&message) {
             message.page.index = self.shard_index as u32;
         }
@@ -275,6 +264,15 @@ impl MessageHandler<'_, '_> {
         let outgoing = OutgoingMessage { message: &message, body: payload, order, is_paced };
         self.env.peers.send(link, message.epoch.0, outgoing);
         self.env.contention.on_sent(&message, payload, self.clock.now(), &self.env.metrics);
+    }
+
+    /// Sends a step of a transfer, past the outbox. Two nodes that supply each other would otherwise deadlock.
+    pub(super) fn send_step(&self, to: MemberNo, transfer: Transfer, step: TransferStep) {
+        if let Some(link) = self.link(to) {
+            let message = &TransferMessage { transfer, step };
+            let outgoing = OutgoingMessage { message, body: &[], order: SendOrder::InOrder, is_paced: false };
+            self.env.peers.send(link, transfer.epoch.0, outgoing);
+        }
     }
 
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,

@@ -6,8 +6,8 @@
 //! - The parts of a `Shard` own its state, and keep their fields private.
 //! - A *handler* borrows the few parts that one concern needs. It cannot step the engine, so it never causes
 //!   an effect, and it is never reentered.
-//! - The methods of `ShardContext` step the engine and pass its effects to the handlers (`effects`). Any of
-//!   them may change any part.
+//! - A *procedure* carries out one kind of request. It steps the engine, so any part may change meanwhile.
+//! - `ShardContext` itself only hands these out (`context`), and passes the engine's effects to them (`effects`).
 //!
 //! A shard never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
 //! `../DESIGN.md` lists the states that a page can have.
@@ -15,6 +15,7 @@
 mod acks;
 mod arrival;
 mod contention;
+mod context;
 mod deferred;
 mod direct;
 mod dropped;
@@ -165,24 +166,6 @@ impl Shard {
     }
 }
 
-impl ShardContext<'_> {
-    pub(super) fn engine(&self) -> Option<&Engine> {
-        self.shard.pages.engine()
-    }
-
-    pub(super) fn pages(&self) -> &PageStates {
-        &self.shard.pages
-    }
-
-    pub(super) fn revocations(&mut self) -> &mut Revocations {
-        &mut self.shard.revocations
-    }
-
-    pub(super) fn inactive(&mut self) -> &mut InactivePages {
-        &mut self.shard.inactive
-    }
-}
-
 impl Shards {
     pub(super) fn new(
         files: &Arc<FileTable>,
@@ -272,9 +255,9 @@ impl Shards {
         };
         // The kernel considers these writebacks complete, so nothing may see the frames without them.
         for Writeback { file, page, offset, bytes } in self.writebacks[index].take() {
-            context.apply_writeback(&file, page, offset, &bytes);
+            context.cache_requests().apply_writeback(&file, page, offset, &bytes);
         }
-        context.process_queued_acks(scope);
+        context.receiver().process_queued_acks(scope);
         // Only now, so that no effect of an ack can mistake the payload for its own.
         if let Some(run) = scope
             && let Some(payload) = payload
@@ -284,9 +267,10 @@ impl Shards {
 
         let result = f(&mut context);
 
-        context.advance_outbox();
+        context.sender().advance_outbox();
         context.frames().limit_spare();
-        context.check_invariants();
+        debug_assert!(context.fault_arounds.is_empty(), "a granted fault was never completed");
+        context.invariants().check();
         self.charges[index].set(context.shard.heap_bytes());
         self.busy_pages[index].store(context.engine().map_or(0, Engine::busy_pages), Ordering::Relaxed);
         if !context.deferred.invalidations.is_empty() {
@@ -389,7 +373,7 @@ impl Shards {
         // Only an urgent message may overtake the queued acks.
         let scope = message.is_urgent().then_some(Run::of_message(&message));
         self.enter(shard, index, scope, Some(payload), deferred, |shard| {
-            shard.on_message(node, message, payload)
+            shard.receiver().on_message(node, message, payload)
         });
     }
 
@@ -420,7 +404,8 @@ impl Shards {
         let index = shard_of(page);
         // A writeback defers nothing, and neither do the queued acks, because nothing waits for them.
         let deferred = &mut DeferredActions::default();
-        let apply = |shard: &mut ShardContext<'_>| shard.apply_writeback(file, page, offset, bytes);
+        let apply =
+            |shard: &mut ShardContext<'_>| shard.cache_requests().apply_writeback(file, page, offset, bytes);
         if let Some(shard) = self.shards[index].try_lock() {
             self.enter(shard, index, Some(Run::single(page)), None, deferred, apply);
             return;

@@ -34,46 +34,43 @@ pub(crate) struct GrantedPrefill {
     pub(crate) frames: FrameList,
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn page_cache(&mut self) -> PageCacheHandler<'_, 'a> {
-        PageCacheHandler {
-            env: self.env,
-            pages: &self.shard.pages,
-            clock: &self.clock,
-            files: &mut self.files,
-            arrival: &mut self.arrival,
-            revocations: &mut self.shard.revocations,
-            follow_ups: &mut self.follow_ups,
-            deferred: self.deferred,
-        }
+/// Passes the faults, prefills, writebacks and invalidations of the page cache to the engine.
+pub(crate) struct CacheRequests<'s, 'a> {
+    context: &'s mut ShardContext<'a>,
+}
+
+impl<'s, 'a> CacheRequests<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self { context }
     }
 
     /// Serves or submits a fault.
     pub(crate) fn start_cache_fault(&mut self, page: PageId, mut fault: CacheFault) {
-        if self.shard.pages.serving_engine().is_none() {
+        if self.context.shard.pages.serving_engine().is_none() {
             (fault.done)(Err(PagerError::MembershipEnded));
             return;
         }
         // A page that the cache already holds is served even during a revocation, because the invalidation
         // may be waiting for this READ.
-        if self.shard.pages.is_cached(page, Mode::Read) {
-            self.page_cache().complete_fault(page, fault);
+        if self.context.shard.pages.is_cached(page, Mode::Read) {
+            self.context.page_cache().complete_fault(page, fault);
             return;
         }
         let mode = fault.mode();
         if mode == Mode::Write && fault.permit.is_none() {
-            let Some(permit) = self.env.writes.try_admit(&fault.file) else {
-                self.deferred.gated_faults.push(fault);
+            let Some(permit) = self.context.env.writes.try_admit(&fault.file) else {
+                self.context.deferred.gated_faults.push(fault);
                 return;
             };
             fault.permit = Some(permit);
         }
         if !fault.file.frames().is_reserved(page) {
-            self.deferred.retries.push(PageRequest::Cache(fault));
+            self.context.deferred.retries.push(PageRequest::Cache(fault));
             return;
         }
-        let is_pending = self.fault(page, MapperId::FILE, mode, PageRequest::Cache(fault));
-        self.deferred.flush_acks |= is_pending && self.shard.revocations.is_invalidating_any();
+        let is_pending = self.context.fault(page, MapperId::FILE, mode, PageRequest::Cache(fault));
+        self.context.deferred.flush_acks |=
+            is_pending && self.context.shard.revocations.is_invalidating_any();
     }
 
     /// Grants the cache the leading pages that are available locally. Returns `None` if a prefill is not
@@ -83,22 +80,22 @@ impl<'a> ShardContext<'a> {
         let _permit = match mode {
             Mode::Read => None,
             // A snapshot would have to copy pages that may never be written.
-            Mode::Write if self.shard.snapshot.is_protecting() => return None,
+            Mode::Write if self.context.shard.snapshot.is_protecting() => return None,
             // The kernel may have a dirty stale page at the same offset, and write it back before the prefill has
             // replaced it. That would count as a store to the new page.
             Mode::Write if file.generations().may_cache_stale_pages() => return None,
-            Mode::Write => Some(self.env.writes.try_admit(file)?),
+            Mode::Write => Some(self.context.env.writes.try_admit(file)?),
         };
-        let handler = self.page_cache();
+        let handler = self.context.page_cache();
         let available = run.iter().take_while(|page| handler.may_prefill(file, *page, mode)).count();
         if available < PREFILL_PAGES_MIN || file.fences().is_pending() {
             return None;
         }
         let mut pages = 0;
         for page in run.iter().take(available) {
-            self.speculative_fault(Run::single(page), MapperId::FILE, mode);
+            self.context.speculative_fault(Run::single(page), MapperId::FILE, mode);
             // A lazy page that has become strict must be requested first.
-            if !self.shard.pages.is_cached(page, mode) {
+            if !self.context.shard.pages.is_cached(page, mode) {
                 break;
             }
             pages += 1;
@@ -106,38 +103,58 @@ impl<'a> ShardContext<'a> {
         if pages == 0 {
             return None;
         }
-        self.env.metrics.prefilled_pages.add(pages.into());
-        let frames = file.frames().gather(Run { pages, ..run }, &self.env.zeros)?;
+        self.context.env.metrics.prefilled_pages.add(pages.into());
+        let frames = file.frames().gather(Run { pages, ..run }, &self.context.env.zeros)?;
         Some(GrantedPrefill { mode, pages, frames })
     }
 
     pub(super) fn apply_writeback(&mut self, file: &File, page: PageId, offset: usize, bytes: &[u8]) {
-        if !self.shard.pages.is_cached(page, Mode::Write) {
+        if !self.context.shard.pages.is_cached(page, Mode::Write) {
             tracing::debug!(?page, "ignored writeback of a page that the cache no longer owns");
             return;
         }
         file.kernel().on_written_back();
-        self.twins().create(file, page);
+        self.context.twins().create(file, page);
         file.frames().store(page, offset, bytes, Step::Writeback);
     }
 
     /// Reports an invalidated run to the engine. Returns false instead if the kernel reread one of its pages
     /// in the meantime, in which case the caller must invalidate it again.
     pub(crate) fn finish_invalidation(&mut self, run: Run, file: Option<&Arc<File>>) -> bool {
-        self.files.replace(file.cloned());
-        if self.shard.revocations.take_reread(run) {
+        self.context.files.replace(file.cloned());
+        if self.context.shard.revocations.take_reread(run) {
             return false;
         }
-        self.shard.revocations.finish(run, MapperId::FILE);
-        let was_writable = self.shard.pages.is_cached(run.first, Mode::Write);
-        self.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::FILE, left: None });
+        self.context.shard.revocations.finish(run, MapperId::FILE);
+        let was_writable = self.context.shard.pages.is_cached(run.first, Mode::Write);
+        self.context.input(Input::Released {
+            page: run.first,
+            run: run.pages,
+            mapper: MapperId::FILE,
+            left: None,
+        });
         if was_writable
             && let Some(file) = file
-            && self.note_if_surrendered(file, run)
+            && self.context.turns().note_if_surrendered(file, run)
         {
             file.kernel().on_surrendered(run.pages);
         }
         true
+    }
+}
+
+impl<'s, 'a> PageCacheHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            clock: &context.clock,
+            files: &mut context.files,
+            arrival: &mut context.arrival,
+            revocations: &mut context.shard.revocations,
+            follow_ups: &mut context.follow_ups,
+            deferred: context.deferred,
+        }
     }
 }
 

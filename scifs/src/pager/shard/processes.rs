@@ -46,25 +46,18 @@ pub(super) struct ProcessHandler<'s, 'a> {
     deferred: &'s mut DeferredActions,
 }
 
-impl<'a> ShardContext<'a> {
-    pub(super) fn processes(&mut self) -> ProcessHandler<'_, 'a> {
-        ProcessHandler {
-            env: self.env,
-            pages: &self.shard.pages,
-            snapshot: &self.shard.snapshot,
-            twins: &self.shard.twins,
-            clock: &self.clock,
-            files: &mut self.files,
-            arrival: &mut self.arrival,
-            revocations: &mut self.shard.revocations,
-            fault_arounds: &mut self.fault_arounds,
-            follow_ups: &mut self.follow_ups,
-            deferred: self.deferred,
-        }
+/// Passes the faults and revocations of processes to the engine.
+pub(crate) struct ProcessRequests<'s, 'a> {
+    context: &'s mut ShardContext<'a>,
+}
+
+impl<'s, 'a> ProcessRequests<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self { context }
     }
 
     pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
-        let pages = &self.shard.pages;
+        let pages = &self.context.shard.pages;
         if pages.serving_engine().is_none() {
             (fault.done)(Err(PagerError::MembershipEnded));
             return;
@@ -74,23 +67,23 @@ impl<'a> ShardContext<'a> {
             self.register_mapping(Run::single(page), fault.mode);
             self.map_with_fault_around(page, fault);
         } else if fault.file.frames().is_reserved(page) {
-            self.fault(page, MapperId::VM, fault.mode, PageRequest::Process(fault));
+            self.context.fault(page, MapperId::VM, fault.mode, PageRequest::Process(fault));
         } else {
-            self.deferred.retries.push(PageRequest::Process(fault));
+            self.context.deferred.retries.push(PageRequest::Process(fault));
         }
     }
 
     /// Registers processes as a mapper of pages that this node already holds in `mode`.
     fn register_mapping(&mut self, run: Run, mode: Mode) {
-        let Some(engine) = self.engine() else { return };
+        let Some(engine) = self.context.engine() else { return };
         let registered = engine.mapped_run(run.first, run.pages.into(), MapperId::VM, |held| held >= mode);
         if registered < u32::from(run.pages) {
-            self.speculative_fault(run, MapperId::VM, mode);
+            self.context.speculative_fault(run, MapperId::VM, mode);
         }
     }
 
     pub(super) fn complete_fault_arounds(&mut self) {
-        for GrantedFault { page, fault } in std::mem::take(&mut self.fault_arounds) {
+        for GrantedFault { page, fault } in std::mem::take(&mut self.context.fault_arounds) {
             self.map_with_fault_around(page, fault);
         }
     }
@@ -100,34 +93,36 @@ impl<'a> ShardContext<'a> {
         let after = self.register_following(page, &fault);
         fault.file.readahead().on_mapped(fault.range.page, 1 + after);
         let before = self.register_preceding(page, &fault);
-        self.processes().map(page, fault, Mode::Write, Neighbours { before, after });
+        self.context.processes().map(page, fault, Mode::Write, Neighbours { before, after });
     }
 
     /// Registers processes as a mapper of the pages after `page`. Returns how many can be mapped with it.
     fn register_following(&mut self, page: PageId, fault: &ProcessFault) -> u32 {
-        let Some(mode) = self.shard.pages.process_mode(page) else { return 0 };
+        let Some(mode) = self.context.shard.pages.process_mode(page) else { return 0 };
         let Some(next) = page.offset_in_extent(1) else { return 0 };
         let limits = fault.limits();
         let mappable =
-            self.processes().mappable_pages(next, limits.pages_max.max(limits.shared_max) - 1, fault);
+            self.context.processes().mappable_pages(next, limits.pages_max.max(limits.shared_max) - 1, fault);
         let wanted = mappable.min(limits.pages_max - 1);
         if wanted > 0 {
             self.register_mapping(Run { first: next, pages: wanted as u16 }, fault.mode);
         }
         // Include pages that other processes map, as long as their permission equals that of the first.
-        self.engine().map_or(0, |engine| engine.mapped_run(next, mappable, MapperId::VM, |held| held == mode))
+        self.context
+            .engine()
+            .map_or(0, |engine| engine.mapped_run(next, mappable, MapperId::VM, |held| held == mode))
     }
 
     /// Registers processes as a mapper of the expected pages before `page`. Returns how many can be mapped
     /// with it.
     fn register_preceding(&mut self, page: PageId, fault: &ProcessFault) -> u32 {
         let Some(expected) = &fault.expected else { return 0 };
-        if self.shard.pages.process_mode(page) != Some(fault.mode) {
+        if self.context.shard.pages.process_mode(page) != Some(fault.mode) {
             return 0;
         }
         let start = expected.start.max(page.extent().first().index);
         let preceding = || (start..page.index).rev().map(|index| PageId { index, ..page });
-        let handler = self.processes();
+        let handler = self.context.processes();
         let is_mappable = |page: &PageId| {
             fault.file.page(page.index) == *page && handler.mappable_pages(*page, 1, fault) == 1
         };
@@ -137,17 +132,35 @@ impl<'a> ShardContext<'a> {
         }
         let first = PageId { index: page.index - mappable as u32, ..page };
         self.register_mapping(Run { first, pages: mappable as u16 }, fault.mode);
-        let is_registered = |page: &PageId| self.shard.pages.process_mode(*page) == Some(fault.mode);
+        let is_registered = |page: &PageId| self.context.shard.pages.process_mode(*page) == Some(fault.mode);
         preceding().take(mappable).take_while(is_registered).count() as u32
     }
 
     /// Reports a finished revocation to the engine and allows the pages to be mapped again.
     pub(crate) fn finish_unmap(&mut self, run: Run, left: Option<Mode>) {
-        self.shard.revocations.finish(run, MapperId::VM);
-        let was_writable = self.shard.pages.process_mode(run.first) == Some(Mode::Write);
-        self.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::VM, left });
-        if was_writable && let Some(file) = self.files.get(run.first).cloned() {
-            self.note_if_surrendered(&file, run);
+        self.context.shard.revocations.finish(run, MapperId::VM);
+        let was_writable = self.context.shard.pages.process_mode(run.first) == Some(Mode::Write);
+        self.context.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::VM, left });
+        if was_writable && let Some(file) = self.context.files.get(run.first).cloned() {
+            self.context.turns().note_if_surrendered(&file, run);
+        }
+    }
+}
+
+impl<'s, 'a> ProcessHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            snapshot: &context.shard.snapshot,
+            twins: &context.shard.twins,
+            clock: &context.clock,
+            files: &mut context.files,
+            arrival: &mut context.arrival,
+            revocations: &mut context.shard.revocations,
+            fault_arounds: &mut context.fault_arounds,
+            follow_ups: &mut context.follow_ups,
+            deferred: context.deferred,
         }
     }
 }

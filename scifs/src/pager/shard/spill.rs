@@ -10,6 +10,7 @@ use scios::memory::SpillBlock;
 
 use super::page_states::PageStates;
 use super::section::{FileCache, FollowUps};
+use super::twins::Twins;
 use super::{DeferredActions, ShardContext, ShardEnv};
 use crate::coherence::{Effect, MapperId, Mode, PageId};
 use crate::pager::file::{File, Run, SpilledPage, coalesce};
@@ -18,30 +19,34 @@ use crate::pager::file::{File, Run, SpilledPage, coalesce};
 pub(crate) struct SpillHandler<'s, 'a> {
     env: &'a ShardEnv,
     pages: &'s PageStates,
+    twins: &'s Twins,
     files: &'s mut FileCache<'a>,
     follow_ups: &'s mut FollowUps,
     deferred: &'s mut DeferredActions,
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn spill(&mut self) -> SpillHandler<'_, 'a> {
-        SpillHandler {
-            env: self.env,
-            pages: &self.shard.pages,
-            files: &mut self.files,
-            follow_ups: &mut self.follow_ups,
-            deferred: self.deferred,
+impl<'s, 'a> SpillHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            twins: &context.shard.twins,
+            files: &mut context.files,
+            follow_ups: &mut context.follow_ups,
+            deferred: context.deferred,
         }
     }
+}
 
-    /// Gives the idle pages of a run to the disk. Returns them, with their contents at the start of `copies`.
-    pub(crate) fn begin_spill(&mut self, run: Run, copies: &mut [[u8; PAGE_BYTES]]) -> Vec<PageId> {
+impl SpillHandler<'_, '_> {
+    /// Returns the pages of a run that the disk can have at once, with their contents at the start of `copies`.
+    pub(crate) fn copy_idle_pages(&mut self, run: Run, copies: &mut [[u8; PAGE_BYTES]]) -> Vec<PageId> {
         let mut pages = Vec::new();
         let Some(file) = self.files.get(run.first).cloned() else { return pages };
         for page in run.iter() {
-            let is_idle = self.shard.pages.is_accessible(page, MapperId::DISK, Mode::Read)
-                && self.shard.pages.is_unmapped(page)
-                && !self.shard.twins.contains(page);
+            let is_idle = self.pages.is_accessible(page, MapperId::DISK, Mode::Read)
+                && self.pages.is_unmapped(page)
+                && !self.twins.contains(page);
             if !is_idle {
                 continue;
             }
@@ -50,20 +55,15 @@ impl<'a> ShardContext<'a> {
                 pages.push(page);
             }
         }
-        for run in coalesce(&mut pages) {
-            self.speculative_fault(run, MapperId::DISK, Mode::Read);
-        }
         pages
     }
-}
 
-impl SpillHandler<'_, '_> {
     /// Returns the block that has the page's contents, if its frame does not.
     pub(crate) fn block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
         self.files.get(page)?.frames().spilled().get(page)
     }
 
-    /// Replaces the frames of the pages from `begin_spill` with their blocks. Returns the number of frames
+    /// Replaces the frames of the pages that the disk has got with their blocks. Returns the number of frames
     /// freed.
     pub(crate) fn finish_spill(&mut self, pages: &[PageId], blocks: &[Arc<SpillBlock>]) -> usize {
         debug_assert!(pages.iter().all(|page| page.extent() == pages[0].extent()));

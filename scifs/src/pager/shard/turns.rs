@@ -14,7 +14,9 @@ use rustc_hash::{FxBuildHasher, FxHashMap};
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 
-use super::ShardContext;
+use super::page_states::PageStates;
+use super::section::{Clock, FileCache, FollowUps};
+use super::{ShardContext, ShardEnv};
 use crate::coherence::{Input, MapperId, Mode, PageId};
 use crate::pager::file::{File, Run};
 use crate::pager::limits::{TURN_MAX, TURN_PAGES_MAX, TURN_STEP};
@@ -99,13 +101,36 @@ impl Turns {
     }
 }
 
-impl ShardContext<'_> {
+/// Watches contended pages, and tells the engine how long to hold them.
+pub(super) struct TurnHandler<'s, 'a> {
+    env: &'a ShardEnv,
+    pages: &'s PageStates,
+    clock: &'s Clock<'a>,
+    files: &'s mut FileCache<'a>,
+    turns: &'s mut Turns,
+    follow_ups: &'s mut FollowUps,
+}
+
+impl<'s, 'a> TurnHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            clock: &context.clock,
+            files: &mut context.files,
+            turns: &mut context.shard.turns,
+            follow_ups: &mut context.follow_ups,
+        }
+    }
+}
+
+impl TurnHandler<'_, '_> {
     /// Considers a turn for a page that processes have just got from another node for writing.
     pub(super) fn begin_turn(&mut self, page: PageId) {
-        if self.shard.pages.needs_twin(page) || !self.env.contention.is_hot(page) {
+        if self.pages.needs_twin(page) || !self.env.contention.is_hot(page) {
             return;
         }
-        if let Some(until) = self.shard.turns.begin(page, self.clock.now()) {
+        if let Some(until) = self.turns.begin(page, self.clock.now()) {
             self.follow_ups.push_front(Input::Hold { page, until });
         }
     }
@@ -113,7 +138,7 @@ impl ShardContext<'_> {
     /// Returns whether a writable run of a strict file was just revoked for another node, and records that.
     pub(super) fn note_if_surrendered(&mut self, file: &File, run: Run) -> bool {
         // After a revocation for a local reason, this node can still write the page.
-        if file.is_lazy() || self.shard.pages.is_accessible(run.first, MapperId::DIRECT, Mode::Write) {
+        if file.is_lazy() || self.pages.is_accessible(run.first, MapperId::DIRECT, Mode::Write) {
             return false;
         }
         let first = run.first.index;
@@ -124,25 +149,21 @@ impl ShardContext<'_> {
     /// Notes the contents of a page for which a request has to wait.
     pub(super) fn watch_turn(&mut self, page: PageId) {
         if let Some(contents) = self.hash_during_turn(page) {
-            self.shard.turns.on_waiting(page, contents);
+            self.turns.on_waiting(page, contents);
         }
     }
 
-    /// Handles the end of a hold time.
-    pub(crate) fn on_timer(&mut self, page: PageId) {
-        if self.shard.pages.is_awaited_by_cache(page) {
-            self.shard.turns.forbid_extension(page);
+    /// Decides at the end of a hold time whether the page stays, and returns until when.
+    pub(super) fn extend_turn(&mut self, page: PageId) -> Option<Nanos> {
+        if self.pages.is_awaited_by_cache(page) {
+            self.turns.forbid_extension(page);
         }
-        if let Some(contents) = self.hash_during_turn(page)
-            && let Some(until) = self.shard.turns.extend(page, contents, self.clock.now())
-        {
-            self.input(Input::Hold { page, until });
-        }
-        self.input(Input::Timer { page });
+        let contents = self.hash_during_turn(page)?;
+        self.turns.extend(page, contents, self.clock.now())
     }
 
     fn hash_during_turn(&mut self, page: PageId) -> Option<u64> {
-        if !self.shard.turns.has_turn(page) {
+        if !self.turns.has_turn(page) {
             return None;
         }
         let mut bytes = [0; PAGE_BYTES];

@@ -87,74 +87,87 @@ impl Twins {
     }
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn twins(&mut self) -> TwinHandler<'_, 'a> {
-        TwinHandler {
-            env: self.env,
-            has_twins: &self.env.has_twins[self.index],
-            pages: &self.shard.pages,
-            clock: &self.clock,
-            files: &mut self.files,
-            arrival: &mut self.arrival,
-            twins: &mut self.shard.twins,
-        }
+/// Passes the diffs of twinned pages to the engine.
+pub(crate) struct Diffs<'s, 'a> {
+    context: &'s mut ShardContext<'a>,
+}
+
+impl<'s, 'a> Diffs<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self { context }
     }
 
     /// Submits the stores of a mapper that has lost its write access, and drops its twins.
     pub(super) fn retire_twins(&mut self, run: Run, mapper: MapperId) {
-        let pages = self.twins().written_by(run, mapper);
+        let pages = self.context.twins().written_by(run, mapper);
         if pages.is_empty() {
             return;
         }
-        let diffs = self.twins().scan(&pages).diffs;
+        let diffs = self.context.twins().scan(&pages).diffs;
         self.submit_diffs(diffs, &pages);
     }
 
     /// Submits the stores to the next batch of twinned pages, and write-protects those that have been idle.
     /// Returns the last page of the batch, unless no more follow.
     pub(crate) fn flush_twins(&mut self, after: Option<PageId>) -> Option<PageId> {
-        let pages = self.shard.twins.batch_after(after);
-        let Scan { diffs, finished, unchanged } = self.twins().scan(&pages);
-        let idle = self.twins().age(&unchanged);
+        let pages = self.context.shard.twins.batch_after(after);
+        let Scan { diffs, finished, unchanged } = self.context.twins().scan(&pages);
+        let idle = self.context.twins().age(&unchanged);
         self.submit_diffs(diffs, &finished);
         for page in idle {
-            self.input(Input::Protect { page, scope: Protection::Twinned });
+            self.context.input(Input::Protect { page, scope: Protection::Twinned });
         }
-        self.apply_follow_ups();
+        self.context.apply_follow_ups();
         pages.get(FLUSH_BATCH_PAGES - 1).copied()
     }
 
     /// Submits the stores to the first batch of twinned pages as early diffs.
     pub(crate) fn send_early_diffs(&mut self) {
-        let pages = self.shard.twins.batch_after(None);
-        let diffs = self.twins().scan(&pages).diffs;
+        let pages = self.context.shard.twins.batch_after(None);
+        let diffs = self.context.twins().scan(&pages).diffs;
         if diffs.is_empty() {
             return;
         }
         // This comes first, so that a release which waits for these diffs also propagates them.
-        self.env.releases.early_diffs().on_sending(self.index);
-        if let Some(token) = self.twins().register_diffs(&diffs) {
-            self.step(Input::EarlyDiffs { diffs, token });
+        self.context.env.releases.early_diffs().on_sending(self.context.index);
+        if let Some(token) = self.context.twins().register_diffs(&diffs) {
+            self.context.step(Input::EarlyDiffs { diffs, token });
         }
-        self.apply_follow_ups();
+        self.context.apply_follow_ups();
     }
 
     fn submit_diffs(&mut self, diffs: Vec<(PageId, Diff)>, finished: &[PageId]) {
-        if let Some(token) = self.twins().register_diffs(&diffs) {
-            self.step(Input::Diffs { diffs, token });
+        if let Some(token) = self.context.twins().register_diffs(&diffs) {
+            self.context.step(Input::Diffs { diffs, token });
         }
         // Only now, because a release that sees neither twins nor diffs completes at once.
-        self.twins().remove(finished);
+        self.context.twins().remove(finished);
     }
 
     /// Makes the held pages in a range strict. Returns whether any of them is still written through a twin.
     pub(crate) fn pin(&mut self, pages: RangeInclusive<PageId>) -> bool {
-        let Some(engine) = self.shard.pages.serving_engine() else { return false };
+        let Some(engine) = self.context.shard.pages.serving_engine() else { return false };
         let held: Vec<_> = engine.pages_in(pages).map(|view| view.page).collect();
         for &page in &held {
-            self.input(Input::Protect { page, scope: Protection::Pin });
+            self.context.input(Input::Protect { page, scope: Protection::Pin });
         }
-        held.into_iter().any(|page| self.shard.pages.needs_twin(page) && self.shard.pages.is_writable(page))
+        held.into_iter().any(|page| {
+            self.context.shard.pages.needs_twin(page) && self.context.shard.pages.is_writable(page)
+        })
+    }
+}
+
+impl<'s, 'a> TwinHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            has_twins: &context.env.has_twins[context.index],
+            pages: &context.shard.pages,
+            clock: &context.clock,
+            files: &mut context.files,
+            arrival: &mut context.arrival,
+            twins: &mut context.shard.twins,
+        }
     }
 }
 

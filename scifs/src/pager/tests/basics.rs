@@ -66,7 +66,8 @@ fn no_page_is_prefilled_for_writing_until_the_stale_ones_are_invalidated() {
     node.pager.apply_layout(&file, &Layout::new(&[Piece { first_page: 0, generation: 1 }]), 1, 8 * PAGE);
     node.write(7, 0, &[0; 8 * PAGE_BYTES]).unwrap();
     let run = file.generations().run(0, 7);
-    let is_granted = || node.with_shard(run.first, |shard| shard.grant_prefill(&file, run)).is_some();
+    let is_granted =
+        || node.with_shard(run.first, |shard| shard.cache_requests().grant_prefill(&file, run)).is_some();
 
     assert!(!is_granted());
     let stale = file.generations().take_stale_ranges();

@@ -134,7 +134,7 @@ fn access_departing_page(start_access: impl FnOnce(&Node)) -> Cluster {
         owner.pager.dispatcher().with_shard(shard_of(page), |shard| {
             shard.input(Input::Hold { page, until: Nanos::monotonic() + TIMEOUT });
             assert_eq!(shard.frames().unmap(Run::single(page), UnmapTo::Pool), []);
-            shard.finish_unmap(Run::single(page), None);
+            shard.process_requests().finish_unmap(Run::single(page), None);
         });
     });
     cluster

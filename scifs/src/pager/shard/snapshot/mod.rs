@@ -101,13 +101,13 @@ impl ShardSnapshot {
     }
 }
 
-impl<'a> ShardContext<'a> {
-    pub(crate) fn snapshot(&mut self) -> SnapshotHandler<'_, 'a> {
-        SnapshotHandler {
-            env: self.env,
-            pages: &self.shard.pages,
-            files: &mut self.files,
-            state: &mut self.shard.snapshot,
+impl<'s, 'a> SnapshotHandler<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self {
+            env: context.env,
+            pages: &context.shard.pages,
+            files: &mut context.files,
+            state: &mut context.shard.snapshot,
         }
     }
 }

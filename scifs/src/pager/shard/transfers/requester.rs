@@ -77,24 +77,33 @@ impl Landings {
     }
 }
 
-impl ShardContext<'_> {
+/// Lets suppliers write to the frames of the pages that this node has requested.
+pub(in crate::pager::shard) struct Requester<'s, 'a> {
+    context: &'s mut ShardContext<'a>,
+}
+
+impl<'s, 'a> Requester<'s, 'a> {
+    pub(in crate::pager::shard) fn of(context: &'s mut ShardContext<'a>) -> Self {
+        Self { context }
+    }
+
     pub(super) fn on_announced(&mut self, node: NodeId, from: MemberNo, transfer: Transfer) {
         let landing = self.open_frames(node, from, transfer);
         let targets = landing.as_ref().map(Landing::targets).unwrap_or_default();
-        self.shard.landings.0.extend(landing);
-        self.send_step(from, transfer, TransferStep::Keys(targets));
+        self.context.shard.landings.0.extend(landing);
+        self.context.messages().send_step(from, transfer, TransferStep::Keys(targets));
     }
 
     fn open_frames(&mut self, supplier: NodeId, from: MemberNo, transfer: Transfer) -> Option<Landing> {
         let run = transfer.run;
         if !self.may_fill_early(run, transfer.epoch)
-            || self.shard.landings.0.len() >= TRANSFER_QUEUE_MAX
-            || self.shard.landings.is_any_open(run)
+            || self.context.shard.landings.0.len() >= TRANSFER_QUEUE_MAX
+            || self.context.shard.landings.is_any_open(run)
         {
             return None;
         }
-        let connection = self.lane(from)?.one_sided()?;
-        let file = self.files.get(run.first)?;
+        let connection = self.context.messages().link(from)?.one_sided()?;
+        let file = self.context.files.get(run.first)?;
         file.frames().pin(run, |pieces| {
             if !is_worth_pinning(run, &pieces) {
                 return None;
@@ -107,32 +116,32 @@ impl ShardContext<'_> {
     /// Returns whether the contents of a grant may enter their frames before the engine has seen it.
     fn may_fill_early(&self, run: Run, epoch: Epoch) -> bool {
         // A snapshot may still need what the frames held before.
-        self.shard.pages.serving_engine().is_some_and(|engine| engine.epoch() == epoch)
-            && !self.shard.snapshot.is_active()
-            && run.iter().all(|page| self.shard.pages.awaits_contents(page))
+        self.context.shard.pages.serving_engine().is_some_and(|engine| engine.epoch() == epoch)
+            && !self.context.shard.snapshot.is_active()
+            && run.iter().all(|page| self.context.shard.pages.awaits_contents(page))
     }
 
     pub(super) fn on_cancelled(&mut self, node: NodeId, transfer: Transfer) {
-        drop(self.shard.landings.take(node, transfer));
+        drop(self.context.shard.landings.take(node, transfer));
     }
 
     pub(super) fn on_written(&mut self, node: NodeId, from: MemberNo, transfer: Transfer, grant: Grant) {
         let Transfer { epoch, run, .. } = transfer;
-        let Some(mut landing) = self.shard.landings.take(node, transfer) else {
-            return self.messages().abort_transfer(from, run.first);
+        let Some(mut landing) = self.context.shard.landings.take(node, transfer) else {
+            return self.context.messages().abort_transfer(from, run.first);
         };
         landing.keys.clear();
-        if self.messages().is_obsolete(run.first) {
+        if self.context.messages().is_obsolete(run.first) {
             return;
         }
         if !landing.file.is_some_and(|file| file.frames().adopt(run, &landing.pieces)) {
-            return self.messages().abort_transfer(from, run.first);
+            return self.context.messages().abort_transfer(from, run.first);
         }
-        if let Some(link) = self.lane(from) {
+        if let Some(link) = self.context.messages().link(from) {
             link.on_written(usize::from(run.pages) * PAGE_BYTES);
         }
-        self.arrival.on_placed(run);
+        self.context.arrival.on_placed(run);
         let message = Message { epoch, page: run.first, run: run.pages, body: Body::Grant(grant) };
-        self.on_message(node, message, &[]);
+        self.context.receiver().on_message(node, message, &[]);
     }
 }
