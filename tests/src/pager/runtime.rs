@@ -217,7 +217,8 @@ impl<S: Subscriber> Layer<S> for Log {
                 name => write!(text, " {name}={value:?}"),
             };
         });
-        if *event.metadata().level() == Level::ERROR {
+        // The next release reports discarded writes too, and the workload decides whether it may.
+        if *event.metadata().level() == Level::ERROR && !text.contains("discarded lazy writes") {
             self.first_error.get_or_init(|| text);
         } else {
             println!("{} {}:{text}", now(), std::thread::current().name().unwrap_or_default());

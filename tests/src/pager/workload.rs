@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use scifs::coherence::Mode;
+use scifs::pager::PagerError;
 use scifs_interleave::random;
 use scios::limits::PAGE_BYTES;
 use scios::sync::{Condvar, Mutex, sleep};
@@ -416,11 +417,17 @@ impl Thread {
     fn release(&self) {
         let start = self.cluster.oracle.lock().tick();
         let is_barrier = one_in(4);
+        // If other nodes apply a truncation first and an epoch begins, the home finds no page for a diff of the
+        // truncated range. That looks like a loss. The oracle still checks that all other stores have arrived.
+        let may_report_loss = self.cluster.plan.truncations.is_some() && self.cluster.plan.epochs.is_some();
         self.node().cache.request("release", move |pager, reply| {
             if is_barrier {
                 pager.send_early_diffs();
             }
-            pager.release(|result| reply.send(result));
+            pager.release(move |result| match result {
+                Err(PagerError::Lost) if may_report_loss => reply.send(Ok(())),
+                result => reply.send(result),
+            });
         });
         self.cluster.oracle.lock().on_released(self.plan.node, start);
         self.cluster.runtime.count("releases");

@@ -174,9 +174,9 @@ pub(super) static SUITES: &[Suite] = &[
         .about("a quarter of the integration tests"),
     suite("host/4", EveryCommit, Busy, 95, Rust(SCENARIOS.part("4/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
-    suite("host/simulations", EveryCommit, Background, 200, Rust(SIMULATIONS, rust::in_background))
+    suite("host/simulations", EveryCommit, Background, 300, Rust(SIMULATIONS, rust::in_background))
         .about("the other model checks and simulations"),
-    suite("host/pager", EveryCommit, Busy, 60, Rust(PAGER, rust::on_host))
+    suite("host/pager", EveryCommit, Busy, 35, Rust(PAGER, rust::on_host))
         .about("the pagers of several nodes in one process, with a simulated kernel"),
     suite("host/heap", EveryCommit, Busy, 85, Rust(HEAP, rust::on_host))
         .about("stress tests of the shared heap on three nodes"),

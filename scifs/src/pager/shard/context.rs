@@ -1,4 +1,4 @@
-//! Hands out the parts, handlers and procedures of a locked shard.
+//! Hands out the parts, handlers and operations of a locked shard.
 
 use super::ShardContext;
 use super::direct::DirectAccesses;
@@ -82,7 +82,7 @@ impl<'a> ShardContext<'a> {
     }
 }
 
-/// Procedures.
+/// Operations.
 impl<'a> ShardContext<'a> {
     pub(crate) fn cache_requests(&mut self) -> CacheRequests<'_, 'a> {
         CacheRequests::of(self)

@@ -6,7 +6,7 @@
 //! - The parts of a `Shard` own its state, and keep their fields private.
 //! - A *handler* borrows the few parts that one concern needs. It cannot step the engine, so it never causes
 //!   an effect, and it is never reentered.
-//! - A *procedure* carries out one kind of request. It steps the engine, so any part may change meanwhile.
+//! - An *operation* carries out one kind of request. It steps the engine, so any part may change meanwhile.
 //! - `ShardContext` itself only hands these out (`context`), and passes the engine's effects to them (`effects`).
 //!
 //! A shard never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
@@ -299,7 +299,7 @@ impl Shards {
         &self.env.files
     }
 
-    /// Ignores all further messages and readahead for some segments. Must precede `ShardContext::forget`.
+    /// Ignores all further messages and readahead for some segments. Must precede `ShardLifecycle::forget`.
     pub(super) fn mark_dropped(&self, segments: RangeInclusive<SegmentId>) {
         self.env.dropped.write().insert(segments);
     }

@@ -24,8 +24,4 @@ impl CounterOracle {
         assert!((min..=max).contains(&seen), "{what}: saw {seen}, expected {min} to {max}");
         seen
     }
-
-    pub(super) fn total(&self) -> u64 {
-        self.completed.load(Ordering::SeqCst)
-    }
 }
