@@ -39,7 +39,10 @@ def test_a_java_program_finds_a_jdk_on_each_host(hosts):
     )
     hosts.path(0, "options").write_text("-Dgiven=\"a \\\n   b\"'\\tc' # A comment\n-jar app.jar echo @x\n")
     plain, _ = hosts.run("jar -c -f app.jar -e Job -C classes . && java @options @y", 7, "input\n")
-    assert hosts.run(f"scifs java {HOSTS} --timeout 170 @options @y", 7, "input\n") == (plain, BANNER)
+    output, errors = hosts.run(f"scifs java {HOSTS} --timeout 170 @options @y", 7, "input\n")
+    # On a busy machine, even this job waits for its pages long enough to get the hint.
+    lines = [line for line in errors.splitlines(keepends=True) if "the job is slowed down by" not in line]
+    assert (output, "".join(lines)) == (plain, BANNER)
     job = hosts.start(f"exec scifs java {HOSTS} -Xlog:gc:file=scifs/gc.log -jar app.jar wait")
     assert job.stdout.readline() == "ready\n", job.stderr.read()
     job.terminate()
