@@ -1,7 +1,7 @@
 //! Locks, threads and sleeps for code that also runs in a [simulation](crate::simulation).
 //!
-//! The locks are those of `parking_lot`, and a release build adds nothing to them. In a simulation, a lock does
-//! not prefer a waiting writer to new readers.
+//! The locks are those of `parking_lot`, and a release build adds nothing to them. In a simulation, a lock
+//! does not prefer a waiting writer to new readers.
 
 use std::io;
 use std::ops::{Deref, DerefMut};

@@ -57,7 +57,8 @@ impl MemoryFile {
     /// Creates the file of a segment, with support for huge folios if this process can have them.
     pub(super) fn for_segment(name: &str) -> Result<Self, MemoryError> {
         let bytes = SEGMENT_BYTES_MAX;
-        // Whether the kernel has a huge folio depends on the whole machine, so a simulation could not be repeated.
+        // Whether the kernel has a huge folio depends on the whole machine, so a simulation could not be
+        // repeated.
         let tmpfs = if simulation::is_active() { None } else { TMPFS.as_ref().ok() };
         let Some(tmpfs) = tmpfs else { return Self::new(name, MEMFD_START, bytes) };
         let file = tmpfs

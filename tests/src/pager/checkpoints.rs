@@ -40,8 +40,8 @@ struct Cut {
     has_base: bool,
 }
 
-/// Pauses the writers. As in the daemon, each member resumes them by itself at the deadline, because a step may
-/// be waiting for one of them.
+/// Pauses the writers. As in the daemon, each member resumes them by itself at the deadline, because a step
+/// may be waiting for one of them.
 struct Freeze {
     cluster: Arc<Cluster>,
     is_frozen: Mutex<Vec<bool>>,

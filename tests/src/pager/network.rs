@@ -67,7 +67,8 @@ impl Network {
         }
     }
 
-    /// Performs an operation at the present time, and lets the network's thread see the events that it causes.
+    /// Performs an operation at the present time, and lets the network's thread see the events that it
+    /// causes.
     fn perform<T>(&self, operation: impl FnOnce() -> T) -> T {
         self.catch_up();
         interleave::wake(address_of(self), 1);

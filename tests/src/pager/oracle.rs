@@ -5,9 +5,10 @@
 //! store to the slot was *visible* when the load began:
 //!
 //! - A store is visible on its own node once it has completed.
-//! - A store to a strict file is then visible on all nodes. A load that returns it shows that it has completed.
-//! - A store to a lazy file is visible on all nodes after the next release of its node. Only one node stores to
-//!   each of its slots.
+//! - A store to a strict file is then visible on all nodes. A load that returns it shows that it has
+//!   completed.
+//! - A store to a lazy file is visible on all nodes after the next release of its node. Only one node stores
+//!   to each of its slots.
 //!
 //! A truncation is a store of zeros. The nodes apply it at different times, so a store or a release that
 //! overlaps it counts as lasting until its end.

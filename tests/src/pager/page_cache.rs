@@ -1,7 +1,7 @@
 //! A model of the kernel's page cache and of the FUSE workers.
 //!
-//! A page is locked during its READ and its writeback. It is dirtied without any notification, and written back
-//! before it is dropped.
+//! A page is locked during its READ and its writeback. It is dirtied without any notification, and written
+//! back before it is dropped.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! A model of the processes on the fast path, and of what `scifs::vm` does to their page tables.
 //!
-//! A load or store is a `pread` or `pwrite` of the real memfd, which is allowed while the model has a page table
-//! entry for it. A hole in the memfd removes the entries, as it does in the kernel.
+//! A load or store is a `pread` or `pwrite` of the real memfd, which is allowed while the model has a page
+//! table entry for it. A hole in the memfd removes the entries, as it does in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};

@@ -108,8 +108,8 @@ impl Runtime {
     }
 }
 
-/// Keeps this thread, and those that it starts, on one CPU. Only one of them runs at a time, and waking the next
-/// on another CPU would take several times as long.
+/// Keeps this thread, and those that it starts, on one CPU. Only one of them runs at a time, and waking the
+/// next on another CPU would take several times as long.
 struct PinnedToCpu {
     permitted: CpuSet,
 }
@@ -147,8 +147,8 @@ pub(super) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) {
 impl Scheduler for Runtime {
     fn step(&self) {
         interleave::step();
-        // A thread that has just been woken often takes the CPU of its waker. It then sees the state between two
-        // critical sections, where races are much more likely than at any other step.
+        // A thread that has just been woken often takes the CPU of its waker. It then sees the state between
+        // two critical sections, where races are much more likely than at any other step.
         let steps_per_pause =
             if HAS_WOKEN.take() { self.jitter.wakeups_per_pause } else { self.jitter.steps_per_pause };
         if !std::thread::panicking() && one_in(steps_per_pause) {

@@ -238,8 +238,8 @@ impl Thread {
         self.release();
     }
 
-    /// Pauses, and returns the file and the page at which the next operation starts. `next` follows the previous
-    /// operation of this thread.
+    /// Pauses, and returns the file and the page at which the next operation starts. `next` follows the
+    /// previous operation of this thread.
     fn choose_start(&self, next: Option<Start>) -> Start {
         let any_file = random(self.mappings.len() as u64) as usize;
         let pages = &self.cluster.plan.files[any_file].pages;
@@ -417,8 +417,9 @@ impl Thread {
     fn release(&self) {
         let start = self.cluster.oracle.lock().tick();
         let is_barrier = one_in(4);
-        // If other nodes apply a truncation first and an epoch begins, the home finds no page for a diff of the
-        // truncated range. That looks like a loss. The oracle still checks that all other stores have arrived.
+        // If other nodes apply a truncation first and an epoch begins, the home finds no page for a diff of
+        // the truncated range. That looks like a loss. The oracle still checks that all other stores have
+        // arrived.
         let may_report_loss = self.cluster.plan.truncations.is_some() && self.cluster.plan.epochs.is_some();
         self.node().cache.request("release", move |pager, reply| {
             if is_barrier {

@@ -1,7 +1,7 @@
 //! Runs the pagers of several nodes, with all their threads, in a deterministic simulation.
 //!
-//! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds. `SCIFS_VERBOSE=1` prints the plan of a seed,
-//! its stores, and where its threads were waiting at the end.
+//! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds. `SCIFS_VERBOSE=1` prints the plan of a
+//! seed, its stores, and where its threads were waiting at the end.
 
 use scifs::pager::Mutation;
 use scifs_tests::pager::run;

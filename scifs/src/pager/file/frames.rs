@@ -325,8 +325,8 @@ impl FileFrames {
 
     /// Punches a run out of the memfd, which unmaps it from all processes.
     ///
-    /// The final contents go into new frames, which with `to_pool` are not in the memfd. Returns the number of
-    /// pages handled, or 0 if the first could not be punched out.
+    /// The final contents go into new frames, which with `to_pool` are not in the memfd. Returns the number
+    /// of pages handled, or 0 if the first could not be punched out.
     pub(in crate::pager) fn punch_out(
         &self,
         first: PageId,

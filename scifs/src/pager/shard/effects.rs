@@ -176,8 +176,8 @@ impl ShardContext<'_> {
         match mapper {
             // The contents of a stale page no longer matter, so there is no need to wait for the kernel.
             _ if is_stale => self.follow_ups.released(page, mapper, None),
-            // An earlier effect has given the grant back. Its READ is still unanswered, so an invalidation would
-            // wait for it, perhaps on the thread that has to receive the page.
+            // An earlier effect has given the grant back. Its READ is still unanswered, so an invalidation
+            // would wait for it, perhaps on the thread that has to receive the page.
             MapperId::FILE if self.follow_ups.has_released(page, mapper) => {}
             MapperId::FILE => {
                 // If an invalidation is already running, its thread will report the release.

@@ -1,5 +1,5 @@
-//! Follows the contents of pages on their way out: from the memfd to the pool, into a message, and finally to a
-//! spare frame that is freed.
+//! Follows the contents of pages on their way out: from the memfd to the pool, into a message, and finally to
+//! a spare frame that is freed.
 
 use scios::limits::PAGE_BYTES;
 

@@ -266,7 +266,8 @@ impl MessageHandler<'_, '_> {
         self.env.contention.on_sent(&message, payload, self.clock.now(), &self.env.metrics);
     }
 
-    /// Sends a step of a transfer, past the outbox. Two nodes that supply each other would otherwise deadlock.
+    /// Sends a step of a transfer, past the outbox. Two nodes that supply each other would otherwise
+    /// deadlock.
     pub(super) fn send_step(&self, to: MemberNo, transfer: Transfer, step: TransferStep) {
         if let Some(link) = self.link(to) {
             let message = &TransferMessage { transfer, step };

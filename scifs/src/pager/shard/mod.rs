@@ -7,7 +7,8 @@
 //! - A *handler* borrows the few parts that one concern needs. It cannot step the engine, so it never causes
 //!   an effect, and it is never reentered.
 //! - An *operation* carries out one kind of request. It steps the engine, so any part may change meanwhile.
-//! - `ShardContext` itself only hands these out (`context`), and passes the engine's effects to them (`effects`).
+//! - `ShardContext` itself only hands these out (`context`), and passes the engine's effects to them
+//!   (`effects`).
 //!
 //! A shard never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
 //! `../DESIGN.md` lists the states that a page can have.

@@ -81,8 +81,8 @@ impl<'s, 'a> CacheRequests<'s, 'a> {
             Mode::Read => None,
             // A snapshot would have to copy pages that may never be written.
             Mode::Write if self.context.shard.snapshot.is_protecting() => return None,
-            // The kernel may have a dirty stale page at the same offset, and write it back before the prefill has
-            // replaced it. That would count as a store to the new page.
+            // The kernel may have a dirty stale page at the same offset, and write it back before the prefill
+            // has replaced it. That would count as a store to the new page.
             Mode::Write if file.generations().may_cache_stale_pages() => return None,
             Mode::Write => Some(self.context.env.writes.try_admit(file)?),
         };

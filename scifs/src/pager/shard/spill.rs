@@ -39,7 +39,8 @@ impl<'s, 'a> SpillHandler<'s, 'a> {
 }
 
 impl SpillHandler<'_, '_> {
-    /// Returns the pages of a run that the disk can have at once, with their contents at the start of `copies`.
+    /// Returns the pages of a run that the disk can have at once, with their contents at the start of
+    /// `copies`.
     pub(crate) fn copy_idle_pages(&mut self, run: Run, copies: &mut [[u8; PAGE_BYTES]]) -> Vec<PageId> {
         let mut pages = Vec::new();
         let Some(file) = self.files.get(run.first).cloned() else { return pages };
