@@ -26,8 +26,8 @@ impl<'s, 'a> DirectAccesses<'s, 'a> {
         self.context.shard.inactive.on_access(run);
         let mut missing = Vec::new();
         for page in run.iter() {
-            if self.context.shard.pages.serving_engine().is_none() {
-                self.context.deferred.fail(access.part(page.index), PagerError::MembershipEnded);
+            if let Err(error) = self.context.check_servable(&access.file) {
+                self.context.deferred.fail(access.part(page.index), error);
             } else if self.context.shard.pages.is_accessible(page, access.mapper(), access.mode()) {
                 self.copy_page(page, access);
             } else if access.file.frames().is_reserved(page) {

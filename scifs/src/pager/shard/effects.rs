@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::{HeldBackPage, PageTimer, ShardContext};
 use crate::coherence::{Effect, Effects, Fault, Input, MapperId, MemberNo, Message, Mode, PageId, Token};
 use crate::pager::error::PagerError;
-use crate::pager::file::Run;
+use crate::pager::file::{File, Run};
 use crate::pager::request::PageRequest;
 
 impl ShardContext<'_> {
@@ -200,6 +200,20 @@ impl ShardContext<'_> {
         self.input(Input::Timer { page });
     }
 
+    /// Returns an error if the engine would never answer a request for `file`.
+    ///
+    /// A file is marked as deleted before the engines forget it, so a request that passes this check under
+    /// the shard lock is either served or failed by the deletion.
+    pub(super) fn check_servable(&self, file: &File) -> Result<(), PagerError> {
+        if self.shard.pages.serving_engine().is_none() {
+            return Err(PagerError::MembershipEnded);
+        }
+        if file.is_deleted() {
+            return Err(PagerError::Deleted);
+        }
+        Ok(())
+    }
+
     /// Submits a single-page fault, and marks it as remote unless it completes immediately. Returns whether
     /// it is still pending.
     pub(super) fn fault(&mut self, page: PageId, mapper: MapperId, mode: Mode, request: PageRequest) -> bool {
@@ -235,8 +249,8 @@ impl ShardContext<'_> {
     /// Fetches a page for reading, and then retries a request to write it. Admission then knows whether the
     /// page is a hole.
     pub(crate) fn check_for_hole(&mut self, page: PageId, request: PageRequest) {
-        if self.shard.pages.serving_engine().is_none() {
-            self.deferred.fail(request, PagerError::MembershipEnded);
+        if let Err(error) = self.check_servable(request.file()) {
+            self.deferred.fail(request, error);
         } else if !request.file().frames().is_reserved(page) {
             self.deferred.retries.push(request);
         } else {

@@ -46,8 +46,8 @@ impl<'s, 'a> CacheRequests<'s, 'a> {
 
     /// Serves or submits a fault.
     pub(crate) fn start_cache_fault(&mut self, page: PageId, mut fault: CacheFault) {
-        if self.context.shard.pages.serving_engine().is_none() {
-            (fault.done)(Err(PagerError::MembershipEnded));
+        if let Err(error) = self.context.check_servable(&fault.file) {
+            (fault.done)(Err(error));
             return;
         }
         // A page that the cache already holds is served even during a revocation, because the invalidation

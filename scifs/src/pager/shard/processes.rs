@@ -57,11 +57,11 @@ impl<'s, 'a> ProcessRequests<'s, 'a> {
     }
 
     pub(crate) fn start_process_fault(&mut self, page: PageId, fault: ProcessFault) {
-        let pages = &self.context.shard.pages;
-        if pages.serving_engine().is_none() {
-            (fault.done)(Err(PagerError::MembershipEnded));
+        if let Err(error) = self.context.check_servable(&fault.file) {
+            (fault.done)(Err(error));
             return;
         }
+        let pages = &self.context.shard.pages;
         fault.file.frames().expose(page, 1, !pages.has_data(page));
         if pages.is_accessible(page, MapperId::VM, fault.mode) {
             self.register_mapping(Run::single(page), fault.mode);

@@ -398,6 +398,24 @@ fn deleted_file_leaves_no_state_on_any_node() {
     }
 }
 
+/// Replication may still hold a file when it is deleted. The other members would ignore its request, and
+/// this node, as a registrar that has forgotten the extent, would give it a second home.
+#[test]
+fn request_that_starts_after_the_deletion_fails_without_reaching_the_engine() {
+    let cluster = Cluster::new(&ClusterOptions::default());
+    cluster.nodes[0].write(7, 0, b"data").unwrap();
+    for node in &cluster.nodes {
+        let file = node.file(7);
+        node.pager.delete_file(7);
+
+        let (sender, receiver) = crossbeam_channel::unbounded();
+        node.pager.io().fetch_replicas(&file, 0..=0, move |result| sender.send(result).unwrap());
+        let outcome = receiver.recv_timeout(super::kernel::TIMEOUT).expect("the request got no answer");
+        assert_eq!(outcome, Err(PagerError::Deleted));
+        node.shards().for_each_engine(|engine| assert!(engine.page(file.page(0)).is_none()));
+    }
+}
+
 /// A fault that waits for memory as a write turns into a read if the file's last writer closes it meanwhile.
 /// The engine must still learn that the page is cached, or it would never invalidate it.
 #[test]
