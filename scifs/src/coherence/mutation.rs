@@ -98,6 +98,8 @@ pub enum Mutation {
     DontWaitForAbsent,
     /// A rejoining home does not report failures that it knew of or missed.
     ForgetEarlierFailures,
+    /// A member that fails before it has become a registrar remains the home of its extents.
+    KeepFailedNewcomerAsHome,
     /// A member counts as returned before it knows where to offer its pages.
     ReturnBeforeLookups,
     /// A member leaves gracefully with a retained copy.
@@ -179,7 +181,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::DiscardOmittedData,
         Self::AckAndKeep,
         Self::WriteBeforeAcks,
@@ -224,6 +226,7 @@ impl Mutation {
         Self::RestoreOldest,
         Self::DontWaitForAbsent,
         Self::ForgetEarlierFailures,
+        Self::KeepFailedNewcomerAsHome,
         Self::ReturnBeforeLookups,
         Self::LeaveWithRetainedCopy,
     ];

@@ -114,9 +114,12 @@ impl RecoveryHandler<'_> {
 
     /// Moves the extents of a departed home to their registrars, and queues a report for each extent that has
     /// a new home or witness. All nodes compute the same result.
+    ///
+    /// This is needed even if the registrars are unchanged. A new member can become a home, and fail again,
+    /// before the epoch in which it would have become a registrar.
     fn reassign_extents(&mut self, env: &Environment, previous: &Environment) {
         let registrars = env.registrars();
-        if registrars == previous.registrars() {
+        if mutant!(env, KeepFailedNewcomerAsHome) && registrars == previous.registrars() {
             return;
         }
         let previous_anchors: CopySet = previous.registrars().anchors().collect();

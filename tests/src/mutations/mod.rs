@@ -100,6 +100,7 @@ fn scope(mutation: Mutation) -> Scope {
         M::DiscardInDoubt | M::RestoreOldest => non_home_fails(writers(one_expulsion(), &[1, 2])),
         M::RestoreOverwritten => expulsion_and_crash(&[1, 2]),
         M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
+        M::KeepFailedNewcomerAsHome => second_expulsion_while_joining(),
         M::LeaveWithRetainedCopy => expulsion_and_leave(&[0, 2]),
         M::AckWithoutPatch | M::AckDiffEarly => programs::concurrent_writers(),
         M::CombineOverlappingDiffs => programs::racing_writers().sending_early(),
@@ -156,6 +157,11 @@ fn two_expulsions(nodes: &[usize]) -> Scope {
     Scope { may_fail: nodes.to_vec(), ..writers(expelling(failure_free(3, 1, 1), 2), nodes) }
 }
 
+/// Creates a scope in which a node can become a home while it rejoins, and then be expelled again.
+fn second_expulsion_while_joining() -> Scope {
+    Scope { ops_after_rejoin: 1, ..cold(two_expulsions(&[2])) }
+}
+
 /// Creates a scope in which one of two nodes crashes while the other is expelled.
 fn expulsion_and_crash(nodes: &[usize]) -> Scope {
     let scope = writers(overwriting(expelling(crash_only(3, 1, 1), 1)), &[1, 2]);
@@ -198,6 +204,7 @@ pub fn expulsion_scopes() -> Vec<(&'static str, Scope)> {
         ("unknown homes and an expulsion", cold(one_expulsion())),
         ("slow mappers and an expulsion", Scope { may_fail: vec![0], ..expelling(slow_mappers(2, 1), 1) }),
         ("an access after rejoining", threads_on(Scope { ops_after_rejoin: 1, ..one_expulsion() }, &[1, 2])),
+        ("a rejoining home is expelled again", second_expulsion_while_joining()),
         ("two holders are expelled", two_expulsions(&[1, 2])),
         ("the home and a holder are expelled", two_expulsions(&[0, 2])),
         ("one holder is expelled and another crashes", expulsion_and_crash(&[1, 2])),

@@ -170,7 +170,7 @@ impl Engine {
         let previous = self.env.replace_view(view);
         let cx = &mut Context::new(&self.env, now, effects);
         if epoch == previous.epoch() {
-            // A member has joined. It holds no pages and has no role until the next epoch.
+            // A member has joined. It can hold pages and be a home, but is no registrar until the next epoch.
             self.roles.leave.notify_new_members(cx, &self.roles.extents, previous.view());
         } else {
             self.roles.begin_epoch(cx, &previous);
