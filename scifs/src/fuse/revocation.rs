@@ -161,19 +161,12 @@ fn fence_all(
 
 /// Fences the files of the processes whose locks have ended with an incarnation.
 pub(super) fn on_locks_lost(state: &Arc<MountState>, locks: &[LocalLock]) {
-    // The victim of a partial partition still follows the log. It applies its own removal, and the rollback
-    // in that entry fences the files with lost writes before the incarnation ends.
-    let has_applied_removal = state
-        .incarnations
-        .latest()
-        .is_ok_and(|services| !services.cluster.view().contains(services.peers.local_id()));
+    // Handles that are fenced already count too, because their writes may still be unflushed. The victim of a
+    // partial partition, for example, applies the rollback in its own removal before the incarnation ends.
     for handle in state.handles.all() {
-        let fences = handle.file.fences().raised().wrapping_sub(handle.token.fences);
-        // Any further fence is from an earlier failure, from which the program may have recovered.
-        let was_usable = !handle.is_revoked() && fences <= u32::from(has_applied_removal);
         // A program with locks learns from them that it must recover.
         let has_locks = locks.iter().any(|lock| lock.pid == handle.opener.process);
-        if state.needs_flush(handle.inode) && was_usable && !has_locks {
+        if state.needs_flush(handle.inode) && !has_locks {
             state.lost_writes.insert(&handle);
         }
     }
