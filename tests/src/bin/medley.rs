@@ -101,8 +101,11 @@ fn run_rounds(options: Options) -> ExitCode {
         if seconds < options.seconds {
             continue;
         }
+        if !failed.is_empty() {
+            break;
+        }
         // Rounds with only the two roles of a race would reach it sooner, but the known bugs need a third.
-        let Some(race) = races.lacking(options.races).filter(|_| failed.is_empty()) else { break };
+        let Some(race) = races.lacking(options.races) else { break };
         if seconds >= options.seconds + options.extension_s {
             failed.push(format!("to reach the race {race} {} times in {seconds} s", options.races));
             break;

@@ -111,8 +111,10 @@ impl Call<'_> {
     }
 
     async fn change(&self) -> Result<(), Failed> {
-        let (from, to) = (self.random_name(), self.random_name());
-        let (parent, name) = (from.parent, from.text.clone());
+        let from = self.random_name();
+        let to = self.random_name();
+        let parent = from.parent;
+        let name = from.text.clone();
         // Distinct timestamps make every outdated attribute recognizable.
         let now = Time { seconds: self.world.next_id().into(), nanos: 0 };
         let choice = self.world.random.borrow_mut().below(7);
@@ -120,8 +122,9 @@ impl Call<'_> {
             0..2 => (create(&from, NewInode::Special { kind: Special::Fifo, device: 0 }, now), vec![from]),
             2 => (Command::Unlink { parent, name, now }, vec![from]),
             3..6 if from != to => {
-                let (new_parent, new_name, mode) = (to.parent, to.text.clone(), RenameMode::Replace);
-                (Command::Rename { parent, name, new_parent, new_name, mode, now }, vec![from, to])
+                let new_name = to.text.clone();
+                let mode = RenameMode::Replace;
+                (Command::Rename { parent, name, new_parent: to.parent, new_name, mode, now }, vec![from, to])
             }
             _ => return self.chmod(self.walk(&from).await?.unwrap_or(parent), now).await,
         };

@@ -304,7 +304,8 @@ impl<'a> Coordinator<'a> {
     fn warm_up(&self) -> Result {
         let operations = || self.counts.succeeded.load(Ordering::SeqCst);
         let commits = || self.applications.databases.commits();
-        let (operations_before, commits_before) = (operations(), commits());
+        let operations_before = operations();
+        let commits_before = commits();
         self.abort.sleep(WARM_UP)?;
         self.abort.retry(|| {
             if operations() == operations_before {

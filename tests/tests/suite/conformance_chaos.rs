@@ -184,7 +184,8 @@ fn run(seed: u64) -> Summary {
         chaos.act();
     }
     chaos.converges();
-    let (mut messages, mut disconnects) = (0, 0);
+    let mut messages = 0;
+    let mut disconnects = 0;
     let live_recorders = chaos.members.iter().map(|member| &member.recorder);
     for recorder in live_recorders.chain(&chaos.dead) {
         recorder.check_invariants().unwrap_or_else(|what| panic!("{what}; saw {recorder:?}"));

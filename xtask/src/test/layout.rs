@@ -68,7 +68,8 @@ fn parse(metadata: &Value) -> Option<Vec<Dependency>> {
 
 impl Dependency {
     fn check(&self) -> Result<(), String> {
-        let (user, used) = (self.user.as_str(), self.used.as_str());
+        let user = self.user.as_str();
+        let used = self.used.as_str();
         if depth(used)? < depth(user)? {
             return Err(format!("{user} depends on {used}, which is above it; move what they share down"));
         }
