@@ -1,4 +1,4 @@
-/* mmap(2) and its relatives, called by a remote thread. */
+/* mmap(2) and its relatives, called by a remote thread. Without OpenMP, the main thread calls them. */
 #include "scenario.h"
 
 #include <fcntl.h>
@@ -143,5 +143,9 @@ int main(int, char **argv) {
         SCENARIO(reservations_and_hints), SCENARIO(break_is_a_mapping), SCENARIO(invalid_arguments),
         SCENARIO(sparse_memory_stays_sparse_when_it_moves),
     };
+#ifdef _OPENMP
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
+#else
+    return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
+#endif
 }

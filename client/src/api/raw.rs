@@ -32,11 +32,11 @@ pub fn map_at(
     map::map_at(path, protection, Part { address, offset, length }).map(|mapping| mapping.address())
 }
 
-/// Maps part of an open file for reading and writing. Unlike [`map_at`], this gives the file no cluster-wide
-/// address. `path` only names it in errors.
+/// Maps part of an open file without any access, which the caller then grants with mprotect(2). Unlike
+/// [`map_at`], this gives the file no cluster-wide address. `path` only names it in errors.
 pub fn map_file_at(path: &Path, file: OwnedFd, addresses: Range<usize>, offset: u64) -> Result<(), Error> {
     let part = Part { address: Some(addresses.start), offset, length: Some(addresses.len()) };
-    map::map_part(path, file, libc::PROT_READ | libc::PROT_WRITE, part).map(drop)
+    map::map_part(path, file, libc::PROT_NONE, part).map(drop)
 }
 
 /// Returns the length of the mapping that starts at `address`.

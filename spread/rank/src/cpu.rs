@@ -153,13 +153,18 @@ impl Signal {
         bit(self.number) & FAULTS != 0 && self.code > 0
     }
 
+    /// Returns whether an access to `address` has failed. The instruction can then be repeated.
+    pub(crate) fn is_page_fault(&self) -> bool {
+        self.is_fault() && matches!(self.number, libc::SIGSEGV | libc::SIGBUS)
+    }
+
     fn is_kick(&self) -> bool {
         self.number == KICK && self.code == libc::SI_QUEUE && self.errno == KICK_MARK
     }
 
     /// Ends the job if the daemon could not supply a page.
     fn check_page(&self) {
-        if self.number == libc::SIGBUS && self.is_fault() && memory::is_shared(self.address) {
+        if self.number == libc::SIGBUS && self.is_fault() && memory::is_on_cluster(self.address) {
             memory::fail_unavailable();
         }
     }

@@ -15,6 +15,8 @@ use object::{
 };
 use scifs_spread_abi::PAGE_BYTES;
 
+pub(crate) type Segment = elf::ProgramHeader64<LittleEndian>;
+
 /// A word of a module, and the value that it has in the file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Word {
@@ -26,6 +28,13 @@ pub(crate) struct Word {
 pub(crate) struct Elf {
     pub(crate) path: PathBuf,
     bytes: Mmap,
+}
+
+pub(crate) fn protection_of(segment: &Segment) -> i32 {
+    [(elf::PF_R, libc::PROT_READ), (elf::PF_W, libc::PROT_WRITE), (elf::PF_X, libc::PROT_EXEC)]
+        .into_iter()
+        .filter(|(flag, _)| segment.p_flags(LittleEndian) & flag != 0)
+        .fold(0, |all, (_, protection)| all | protection)
 }
 
 impl Elf {
@@ -55,6 +64,15 @@ impl Elf {
         let end =
             file.segments().map(|segment| segment.address() + segment.size()).max().unwrap_or(0) as usize;
         start - start % PAGE_BYTES..end.next_multiple_of(PAGE_BYTES)
+    }
+
+    /// Returns the protection of the first segment, which has the symbol table.
+    pub(crate) fn first_protection(&self) -> i32 {
+        self.segments(elf::PT_LOAD).next().map_or(libc::PROT_READ, protection_of)
+    }
+
+    pub(crate) fn segments(&self, kind: u32) -> impl Iterator<Item = &Segment> {
+        self.parse().elf_program_headers().iter().filter(move |segment| segment.p_type(LittleEndian) == kind)
     }
 
     /// Returns the name of each exported symbol, and the offset of its entry from the first page.

@@ -133,7 +133,7 @@ impl Operation {
             Err(_) => Self::Other,
         };
         match operation & libc::FUTEX_CMD_MASK {
-            _ if !memory::is_shared(word) || !word.is_multiple_of(size_of::<u32>()) => Self::Other,
+            _ if !memory::is_shareable(word) || !word.is_multiple_of(size_of::<u32>()) => Self::Other,
             libc::FUTEX_WAIT_BITSET if bitset as u32 != 0 => wait(bitset as u32, 0),
             _ if is_real_time => Self::Other,
             libc::FUTEX_WAIT => wait(any, clocks::estimate(clock)),
@@ -241,7 +241,7 @@ pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     let [word, operation, _, timeout, second_word, _] = call.arguments;
     let command = operation as i32 & libc::FUTEX_CMD_MASK;
     // The kernel identifies other futexes by their page, which comes and goes.
-    if memory::is_shared(word) {
+    if memory::is_shareable(word) {
         look_up(word, operation)?;
         if matches!(command, libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE) {
             look_up(second_word, operation)?;
@@ -259,7 +259,7 @@ pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
         matches!(command, libc::FUTEX_WAKE_OP | libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI);
     loop {
         match call.make_interruptibly() {
-            Err(Errno::FAULT) if memory::is_shared(word) => {}
+            Err(Errno::FAULT) if memory::is_shareable(word) => {}
             result => return result,
         }
         if is_wait || command == libc::FUTEX_CMP_REQUEUE {

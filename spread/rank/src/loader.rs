@@ -21,9 +21,9 @@ use scifs_spread_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
 use zerocopy::IntoBytes;
 
 use crate::cpu::{Call, Context};
-use crate::elf::Elf;
-use crate::memory::{self, KERNEL_ADDRESS};
-use crate::space::{Mapping, Space, WRITABLE};
+use crate::elf::{Elf, Segment, protection_of};
+use crate::memory::{self, KERNEL_ADDRESS, WRITABLE};
+use crate::space::{Mapping, Space};
 use crate::{procfs, report};
 
 /// `/proc/self/exe` leads nowhere once the first thread has exited.
@@ -32,8 +32,6 @@ const HIDDEN_PREFIX: &[u8] = b"SCIFS_PROGRAM_";
 /// The kernel's limits on the first line of a script, and on scripts that interpret each other.
 const SCRIPT_LINE_BYTES_MAX: u64 = 256;
 const SCRIPTS_MAX: usize = 5;
-
-type Segment = elf::ProgramHeader64<LittleEndian>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResolveError {
@@ -162,6 +160,11 @@ impl Program {
         Err(Errno::LOOP.into())
     }
 
+    /// Returns a path that leads to the executable, whatever has become of its name.
+    pub(crate) fn link(&self) -> PathBuf {
+        procfs::link_to(self.file.as_raw_fd())
+    }
+
     pub(crate) fn into_executable(self) -> Executable {
         let file = report::keep(&self.file);
         let link = procfs::link_to(file.as_raw_fd());
@@ -171,9 +174,9 @@ impl Program {
     /// Returns the first state of the main thread. glibc's loader will preload `library`.
     pub(crate) fn load(&self, space: &mut Space, library: &Path) -> Result<Context> {
         if self.executable.parse().kind() == ObjectKind::Executable {
-            memory::shared().map_fixed(self.executable.addresses());
+            memory::shared().set_fixed(self.executable.addresses());
         }
-        let stack_segment = segments(&self.executable, elf::PT_GNU_STACK).next();
+        let stack_segment = self.executable.segments(elf::PT_GNU_STACK).next();
         let stack = Stack(space.allocate_stack(WRITABLE | stack_segment.map_or(0, protection_of))?);
         if let Some(interpreter) = &self.interpreter
             && self.can_preload
@@ -191,7 +194,7 @@ impl Program {
             return self.start(stack, &arguments, load_image(interpreter, &interpreter.path, space)?, None);
         }
         space.omit_library();
-        let executable = load_image(&self.executable, &procfs::link_to(self.file.as_raw_fd()), space)?;
+        let executable = load_image(&self.executable, &self.link(), space)?;
         let interpreter =
             self.interpreter.as_ref().map(|elf| load_image(elf, &elf.path, space)).transpose()?;
         self.start(stack, &self.arguments, executable, interpreter)
@@ -268,20 +271,9 @@ fn open_loadable(path: &Path) -> Option<Elf> {
             && address.wrapping_sub(segment.p_offset(LittleEndian)).is_multiple_of(PAGE_BYTES as u64)
     };
     let is_loadable = matches!(elf.parse().kind(), ObjectKind::Executable | ObjectKind::Dynamic)
-        && segments(&elf, elf::PT_LOAD).all(is_valid)
+        && elf.segments(elf::PT_LOAD).all(is_valid)
         && !elf.addresses().is_empty();
     is_loadable.then_some(elf)
-}
-
-fn segments(elf: &Elf, kind: u32) -> impl Iterator<Item = &Segment> {
-    elf.parse().elf_program_headers().iter().filter(move |segment| segment.p_type(LittleEndian) == kind)
-}
-
-fn protection_of(segment: &Segment) -> i32 {
-    [(elf::PF_R, libc::PROT_READ), (elf::PF_W, libc::PROT_WRITE), (elf::PF_X, libc::PROT_EXEC)]
-        .into_iter()
-        .filter(|(flag, _)| segment.p_flags(LittleEndian) & flag != 0)
-        .fold(0, |all, (_, protection)| all | protection)
 }
 
 fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
@@ -289,7 +281,7 @@ fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
     let start = if elf.parse().kind() == ObjectKind::Executable {
         space.map(Mapping::anonymous(linked.len(), libc::PROT_NONE).at(linked.start))?
     } else {
-        let alignments = segments(elf, elf::PT_LOAD).map(|segment| segment.p_align(LittleEndian) as usize);
+        let alignments = elf.segments(elf::PT_LOAD).map(|segment| segment.p_align(LittleEndian) as usize);
         let alignment = alignments.filter(|bytes| bytes.is_power_of_two()).fold(PAGE_BYTES, usize::max);
         let room = Mapping::anonymous(linked.len() + alignment - PAGE_BYTES, libc::PROT_NONE);
         space.map(room)?.next_multiple_of(alignment)
@@ -303,7 +295,7 @@ fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
         segments: header.e_phnum(LittleEndian).into(),
     };
     let file = File::open(path).map_err(|_| Errno::ACCESS)?;
-    for segment in segments(elf, elf::PT_LOAD) {
+    for segment in elf.segments(elf::PT_LOAD) {
         let address = bias.wrapping_add(segment.p_vaddr(LittleEndian) as usize);
         load_segment(segment, address, &file, space)?;
         let table_offset = header.e_phoff(LittleEndian).wrapping_sub(segment.p_offset(LittleEndian));

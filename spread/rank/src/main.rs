@@ -1,6 +1,6 @@
 //! The processes of the ranks of `scifs spread`. See `spread/DESIGN.md`.
 //!
-//! Rank 0 loads the program into shared memory, and stands between its threads and the kernel. The other
+//! Rank 0 loads the program, and stands between its threads and the kernel. The other
 //! ranks only execute instructions. This executable has its own libc and its own memory, of which the program
 //! knows nothing.
 //!
@@ -122,7 +122,7 @@ fn run_program(mut settings: Settings) -> ! {
     let runner = Runner::new();
     runner.cpu.attach();
     let peers = process::map_memory(&mut settings);
-    let mut space = Space::new(&settings.options.library);
+    let mut space = Space::new(&program.link(), &settings.options.library);
     let context = program.load(&mut space, &settings.options.library).or_fail("load the program");
     let process = Process::new(settings, program.into_executable(), space, peers);
     Thread::run_first(Box::leak(Box::new(process)), runner, context, signals)

@@ -230,6 +230,11 @@ impl Placer {
         rank
     }
 
+    /// Starts a new interval, without judging the present one.
+    pub(crate) fn skip_interval(&mut self, seats: &Seats, peers: &Peers) {
+        self.measure(seats, peers);
+    }
+
     fn review(&mut self, seats: &Seats, peers: &Peers) {
         let interval = self.measure(seats, peers);
         if let Some(trace) = &mut self.trace {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, OnceLock};
 use std::thread::JoinHandle;
 
-use scifs_spread_abi::{Cluster, KEY_BYTES, Settings, file_bytes};
+use scifs_spread_abi::{Cluster, Distribution, KEY_BYTES, Settings, file_bytes};
 
 use crate::clocks::{self, seconds};
 use crate::cpu::{self, Call};
@@ -18,7 +18,7 @@ use crate::link::Key;
 use crate::loader::Executable;
 use crate::lock;
 use crate::meetings::Meetings;
-use crate::memory::{self, Backing, ClusterFile};
+use crate::memory::{self, ClusterFile, Stage};
 use crate::peers::{self, AttachError, Peers};
 use crate::placement::{self, Placer, Seats};
 use crate::report::{self, OrFail};
@@ -34,7 +34,7 @@ pub(crate) struct Process {
     pub(crate) seats: Seats,
     pub(crate) meetings: Meetings,
     placer: Mutex<Placer>,
-    /// This is set when the memory is on the cluster.
+    /// This is set when the other ranks have mapped the file for the memory.
     peers: OnceLock<Peers>,
     /// The thread that runs the placer.
     watcher: Mutex<Option<JoinHandle<()>>>,
@@ -56,7 +56,8 @@ fn attach(settings: &Settings, bytes: usize) -> Result<(ClusterFile, Peers), Att
     attached
 }
 
-/// Maps the program's memory, and completes the settings. Returns the peers if that is on the cluster.
+/// Prepares the program's memory, and completes the settings. Returns the peers of the job's first process,
+/// which asks them for their CPUs.
 pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
     let started = clocks::now();
     let memory_bytes = match &settings.cluster {
@@ -67,10 +68,11 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         }
     };
     let bytes = file_bytes(memory_bytes) as usize;
+    memory::start_privately(bytes);
     let mut peers = None;
     if settings.is_first_process() {
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
-        memory::map(Backing::Cluster(file), bytes);
+        memory::shared().attach(file);
         for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
             *addresses = vec![peer.address];
         }
@@ -78,8 +80,6 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
             [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.cpus)).collect();
         settings.cluster.get_or_insert(Cluster { cpus, memory_bytes, started });
         peers = Some(attached);
-    } else {
-        memory::map(Backing::local(bytes), bytes);
     }
     let machine = &memory::board().machine;
     machine.memory_bytes.store(memory_bytes as usize, SeqCst);
@@ -151,28 +151,75 @@ impl Process {
 
     /// The process must have a single thread, which has blocked signals.
     pub(crate) fn start_placement(&'static self) {
-        if self.is_retired() {
-            return;
-        }
-        if self.peers().is_none() {
-            report::keep_console();
-            match attach(&self.settings, memory::shared().bytes()) {
-                Ok((file, peers)) => {
-                    memory::shared().move_to(file);
-                    lock(&self.space).restore_protections();
-                    self.peers.get_or_init(|| peers);
-                }
-                Err(error) => {
-                    report::say(&format!("{} stays on rank 0: {error}", self.executable.path.display()))
-                }
-            }
-        }
-        if let Some(peers) = self.peers()
-            && (self.settings.size > 1 || self.settings.options.is_profiling())
-        {
+        let Some(peers) = self.share_header() else { return };
+        if self.settings.size > 1 || self.settings.options.is_profiling() {
             lock(&self.placer).start_trace();
             *lock(&self.watcher) =
                 Some(cpu::spawn_helper(|| placement::watch(&self.placer, &self.seats, peers)));
+        }
+    }
+
+    /// Attaches to the other ranks unless that is done, and moves the header into the file. Returns `None` if
+    /// the process cannot use them. It must have a single thread, which has blocked signals.
+    fn share_header(&self) -> Option<&Peers> {
+        if self.is_retired() {
+            // The child of a vfork has changed its privileges in this memory, and could not leave the ranks.
+            self.leave_ranks();
+            return None;
+        }
+        if self.peers().is_none() {
+            report::keep_console();
+            let attached = attach(&self.settings, memory::shared().bytes());
+            let (file, peers) = attached.inspect_err(|error| self.report_staying(error)).ok()?;
+            memory::shared().attach(file);
+            self.peers.get_or_init(|| peers);
+        }
+        memory::shared().share_header();
+        self.peers()
+    }
+
+    fn report_staying(&self, reason: &dyn std::fmt::Display) {
+        report::warn(&format!("{} stays on rank 0: {reason}", self.executable.path.display()));
+    }
+
+    /// Returns whether the memory must be in the file from the start.
+    pub(crate) fn starts_shared(&self) -> bool {
+        // The user may have started such a job for the memory of the other nodes.
+        let distribution = self.settings.options.distribution;
+        let wants_memory_of_cluster = self.settings.is_first_process()
+            && (self.settings.size == 1
+                || matches!(distribution, Distribution::Always | Distribution::Never));
+        wants_memory_of_cluster || !memory::may_reserve_privately()
+    }
+
+    /// Shares the memory although no thread is leaving. The caller must have blocked signals.
+    pub(crate) fn share_memory_early(&self) {
+        if !self.has_threads.load(SeqCst) {
+            self.share_header();
+        }
+        if Stage::current() == Stage::HeaderShared {
+            self.share_memory();
+        }
+    }
+
+    /// Moves the program's memory into the file, or else gives up the other ranks. The caller must have
+    /// blocked signals.
+    pub(crate) fn share_memory(&self) {
+        let mut placer = lock(&self.placer);
+        let mut space = lock(&self.space);
+        if space.is_shared() {
+            return;
+        }
+        let result = space.share();
+        drop(space);
+        if let Some(peers) = self.peers() {
+            // The move happens only once, so it must not count against the threads that leave now.
+            placer.skip_interval(&self.seats, peers);
+        }
+        drop(placer);
+        if let Err(error) = result {
+            self.report_staying(&error);
+            self.leave_ranks();
         }
     }
 
@@ -203,13 +250,19 @@ impl Process {
             peers::retire(&self.settings, &key);
         }
         self.is_retired.store(true, SeqCst);
-        if !is_child && let Some(peers) = self.peers() {
-            // Each thread of the program makes the call, and none may continue before this is done.
-            let mut watcher = lock(&self.watcher);
-            peers.close(|| self.seats.interrupt_all());
-            if let Some(watcher) = watcher.take() {
-                watcher.join().expect("a panic ends the process");
-            }
+        if !is_child {
+            self.leave_ranks();
+        }
+    }
+
+    /// Brings all threads back for good, and ends the workers.
+    fn leave_ranks(&self) {
+        let Some(peers) = self.peers() else { return };
+        // Several threads may call this, and none may continue before it is done.
+        let mut watcher = lock(&self.watcher);
+        peers.close(|| self.seats.interrupt_all());
+        if let Some(watcher) = watcher.take() {
+            watcher.join().expect("a panic ends the process");
         }
     }
 

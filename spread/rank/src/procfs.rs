@@ -16,6 +16,9 @@ use zerocopy::IntoBytes;
 use crate::cpu::{self, Call};
 use crate::{memory, report, vdso};
 
+/// The name of the memfd from which a writable executable is mapped.
+pub(crate) const EXECUTABLE_COPY: &str = "scifs-spread-executable";
+
 /// The entries of the auxiliary vector that the program shares with this process. It does not get the
 /// kernel's vDSO, which the other ranks lack.
 const INHERITED_KEYS: [u64; 9] = [
@@ -45,43 +48,100 @@ pub(crate) fn link_to(file: RawFd) -> PathBuf {
     format!("/proc/thread-self/fd/{file}").into()
 }
 
-/// Returns the addresses of each of the program's mappings, and its line in `maps`.
-fn mappings() -> io::Result<Vec<(Range<usize>, String)>> {
-    let parse = |line: &str| {
-        let mut numbers = line.split(['-', ' ']).map(|number| usize::from_str_radix(number, 16).ok());
-        Some((numbers.next()??..numbers.next()??, line.to_owned()))
-    };
-    let text = fs::read("/proc/thread-self/maps")?;
-    Ok(String::from_utf8_lossy(&text)
-        .lines()
-        .filter_map(parse)
-        .filter(|(range, _)| range.start < HOME_GATE)
-        .collect())
+/// One of the program's mappings, as the kernel lists it.
+#[derive(Debug)]
+pub(crate) struct KernelMapping {
+    pub(crate) addresses: Range<usize>,
+    pub(crate) protection: i32,
+    pub(crate) is_anonymous: bool,
+    /// It has `MADV_DONTFORK`, or `MADV_WIPEONFORK`. Only [`mappings_with_flags`] finds that out.
+    pub(crate) is_withheld_on_fork: bool,
+    pub(crate) is_wiped_on_fork: bool,
+    line: String,
+}
+
+impl KernelMapping {
+    /// Returns `None` for the other lines of `smaps`.
+    fn parse(line: &str) -> Option<Self> {
+        let mut fields = line.split(' ');
+        let (start, end) = fields.next()?.split_once('-')?;
+        let addresses = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        let letters = fields.next()?.bytes().zip([libc::PROT_READ, libc::PROT_WRITE, libc::PROT_EXEC]);
+        let protection = letters.filter(|(letter, _)| *letter != b'-').map(|(_, access)| access).sum();
+        let device = fields.nth(1)?;
+        let inode = fields.next()?;
+        Some(Self {
+            addresses,
+            protection,
+            is_anonymous: device == "00:00" && inode == "0",
+            is_withheld_on_fork: false,
+            is_wiped_on_fork: false,
+            line: line.into(),
+        })
+    }
+}
+
+/// Some addresses, and the name and the offset that `maps` should show for them.
+#[derive(Debug)]
+pub(crate) struct Region {
+    pub(crate) addresses: Range<usize>,
+    pub(crate) name: String,
+    pub(crate) offset: usize,
+}
+
+fn mappings() -> io::Result<Vec<KernelMapping>> {
+    read_mappings("/proc/thread-self/maps")
+}
+
+/// This takes longer, because the kernel also counts the pages.
+pub(crate) fn mappings_with_flags() -> io::Result<Vec<KernelMapping>> {
+    read_mappings("/proc/thread-self/smaps")
+}
+
+fn read_mappings(path: &str) -> io::Result<Vec<KernelMapping>> {
+    let mut mappings = Vec::<KernelMapping>::new();
+    for line in String::from_utf8_lossy(&fs::read(path)?).lines() {
+        if let Some(flags) = line.strip_prefix("VmFlags:")
+            && let Some(mapping) = mappings.last_mut()
+        {
+            mapping.is_withheld_on_fork = flags.contains(" dc");
+            mapping.is_wiped_on_fork = flags.contains(" wf");
+        } else {
+            mappings.extend(KernelMapping::parse(line));
+        }
+    }
+    mappings.retain(|mapping| mapping.addresses.start < HOME_GATE);
+    Ok(mappings)
 }
 
 /// Names the mapping at an address, if there is one and only rank 0 has it.
 pub(crate) fn real_mapping(address: usize) -> Option<String> {
     // This needs no descriptor, of which the program may have left none.
     let probe = Call::new(libc::SYS_msync, &[address - address % PAGE_BYTES, 1, libc::MS_ASYNC as usize]);
-    if address >= HOME_GATE || memory::is_shared(address) || probe.make().is_err() {
+    if address >= HOME_GATE || memory::is_shareable(address) || probe.make().is_err() {
         return None;
     }
-    let found = mappings().unwrap_or_default().into_iter().find(|(range, _)| range.contains(&address));
+    let found = mappings().unwrap_or_default().into_iter().find(|it| it.addresses.contains(&address));
     let name = |line: &str| line.find('/').map_or("anonymous memory", |start| &line[start..]).into();
-    Some(found.map_or_else(|| "some memory".into(), |(_, line)| name(&line)))
+    Some(found.map_or_else(|| "some memory".into(), |mapping| name(&mapping.line)))
 }
 
-/// Returns a descriptor of a version of `maps` that names the libraries, which threadpoolctl looks for there.
-/// `source` returns the name and the offset of what is at a shared address.
-pub(crate) fn open_maps(source: impl Fn(usize) -> (String, usize)) -> io::Result<usize> {
+/// Returns a descriptor of a version of `maps` that shows what the kernel would if it had loaded the program.
+/// R finds its stack there, and threadpoolctl the libraries. `regions` describes a mapping of the window.
+pub(crate) fn open_maps(regions: impl Fn(Range<usize>) -> Vec<Region>) -> io::Result<usize> {
     let mut text = String::new();
-    for (range, mut line) in mappings()? {
-        if memory::is_shared(range.start) {
-            let (name, offset) = source(range.start);
-            let (addresses, permissions) = line.split_once(' ').unwrap_or_default();
-            line = format!("{addresses} {permissions:.3}p {offset:08x} 00:00 0 {name}");
+    for KernelMapping { addresses, is_anonymous, line, .. } in mappings()? {
+        let start = addresses.start;
+        let is_unnamed = is_anonymous || line.contains(EXECUTABLE_COPY);
+        if memory::is_on_cluster(start) || (is_unnamed && memory::is_shareable(start)) {
+            let permissions = line.split(' ').nth(1).unwrap_or_default();
+            for Region { addresses: Range { start, end }, name, offset } in regions(addresses) {
+                text += &format!("{start:08x}-{end:08x} {permissions:.3}p {offset:08x} 00:00 0 {name}\n");
+            }
+        } else {
+            let name = if start == vdso::ADDRESS { "[vdso]" } else { "" };
+            text += &format!("{line}{name}\n");
         }
-        text += &(line + "\n");
     }
     open_with(text.as_bytes())
 }

@@ -16,7 +16,7 @@ use crate::cpu::{self, Context, Core, FAULTS, RESTART, Stop};
 use crate::features::Processor;
 use crate::futex::{Operation, Table};
 use crate::link::{Link, Sender};
-use crate::memory::{self, Backing, ClusterFile};
+use crate::memory::{self, ClusterFile};
 use crate::report::OrFail;
 use crate::runners::{self, Runner};
 use crate::wire::{Arrival, Description, Envelope, Measurement, Order, Reason, Reply, Welcome};
@@ -77,7 +77,7 @@ pub(crate) fn serve(settings: &Settings, mut link: Link, suffix: &str, bytes: us
 fn map_memory(settings: &Settings, suffix: &str, bytes: usize) -> Result<u32, memory::FileError> {
     let file = ClusterFile::open(settings.memory_file(suffix))?;
     let node = file.node()?;
-    memory::map(Backing::Cluster(file), bytes);
+    memory::join(file, bytes);
     clocks::watch_arrivals(memory::map_arrivals()?);
     Ok(node)
 }
@@ -107,7 +107,7 @@ impl Worker {
             Order::Wake(wake) => return Some(Reply::Woken(self.table.wake_for_other_rank(wake))),
             Order::Protect { fixed, changes } => {
                 if let Some(addresses) = fixed {
-                    memory::shared().map_fixed(addresses);
+                    memory::shared().set_fixed(addresses);
                 }
                 for (range, protection) in changes {
                     memory::protect(range, protection).or_fail("protect the program's memory");

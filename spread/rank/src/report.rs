@@ -40,8 +40,13 @@ const NO_PIPE: RawFd = -1;
 pub(crate) fn keep(original: &impl AsFd) -> OwnedFd {
     let copy = duplicate_at_high_number(original.as_fd())
         .unwrap_or_else(|_| fail("cannot duplicate a descriptor; raise `ulimit -n`"));
-    lock(&OWN_DESCRIPTORS).insert(copy.as_raw_fd());
+    guard(&copy);
     copy
+}
+
+/// Keeps the program from closing a descriptor that is out of its way already.
+pub(crate) fn guard(descriptor: &impl AsRawFd) {
+    lock(&OWN_DESCRIPTORS).insert(descriptor.as_raw_fd());
 }
 
 /// Notes that a descriptor of [`keep`] is about to be closed.

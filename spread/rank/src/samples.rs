@@ -79,7 +79,7 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn at(context: &Context) -> Option<Self> {
         let address = operand_address(context)?;
-        memory::is_shared(address).then_some(Self { instruction: context.registers.rip, address })
+        memory::is_shareable(address).then_some(Self { instruction: context.registers.rip, address })
     }
 }
 

@@ -313,7 +313,7 @@ pub(super) fn perf_event_open(call: &Call) -> Description {
     const PERF_TYPE_MAX: u32 = 6;
     let [attributes, ..] = call.arguments;
     // Those include kprobes and uprobes, for which this field points to a name.
-    if peek::<u32>(attributes, 0) >= PERF_TYPE_MAX && memory::is_shared(peek(attributes, CONFIG1)) {
+    if peek::<u32>(attributes, 0) >= PERF_TYPE_MAX && memory::is_shareable(peek(attributes, CONFIG1)) {
         return unsupported("perf_event_open for a probe".into(), Errno::NOENT);
     }
     let bytes = (peek::<u32>(attributes, SIZE) as usize).max(BYTES_MIN);

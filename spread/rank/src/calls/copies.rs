@@ -113,7 +113,7 @@ pub(super) struct Invocation<'a> {
 /// Returns whether the kernel cannot use the program's own memory.
 fn needs_copy(address: usize, bytes: usize) -> bool {
     address != 0
-        && (memory::is_shared(address) || memory::is_shared(address.saturating_add(bytes.max(1) - 1)))
+        && (memory::is_shareable(address) || memory::is_shareable(address.saturating_add(bytes.max(1) - 1)))
 }
 
 impl<'a> Invocation<'a> {

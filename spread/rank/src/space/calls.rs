@@ -1,18 +1,20 @@
-//! mmap(2) and its relatives. The kernel performs them for real mappings.
+//! mmap(2) and its relatives. The kernel performs them, unless the pages are in the shared file.
 
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::{Errno, Result};
 use scifs_spread_abi::PAGE_BYTES;
 
+use super::Space;
 use super::layout::{Area, area_of, areas};
-use super::pages::Original;
-use super::{Space, WRITABLE};
+use super::pages::{Original, Pages};
 use crate::cpu::Call;
 use crate::elf::Elf;
-use crate::{memory, procfs, report};
+use crate::memory::{self, WRITABLE};
+use crate::{procfs, report};
 
 /// The kernel's `TASK_SIZE`.
 const ADDRESSES_END: usize = (1 << 47) - PAGE_BYTES;
@@ -41,7 +43,7 @@ impl Mapping {
         Self { address, flags: self.flags | libc::MAP_FIXED, ..self }
     }
 
-    fn has(&self, flags: i32) -> bool {
+    pub(super) fn has(&self, flags: i32) -> bool {
         self.flags & flags != 0
     }
 
@@ -49,7 +51,7 @@ impl Mapping {
         self.has(libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE)
     }
 
-    fn path(&self) -> PathBuf {
+    pub(super) fn path(&self) -> PathBuf {
         procfs::link_to(self.file as i32)
     }
 
@@ -57,6 +59,16 @@ impl Mapping {
         let Self { address, bytes, protection, flags, file, offset } = *self;
         let arguments = [address, bytes, protection as usize, flags as u32 as usize, file, offset];
         Call::new(libc::SYS_mmap, &arguments).make()
+    }
+
+    /// Maps private memory that can later move into the shared file. It drops the flags that could not follow.
+    fn make_private(&self, range: &Range<usize>) -> Result<()> {
+        let kept = self.flags & (libc::MAP_ANONYMOUS | libc::MAP_STACK);
+        // A program may reserve more than this machine has, because the cluster may come to hold it.
+        let flags = kept | libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
+        Self { address: range.start, bytes: range.len(), flags, ..*self }.make_real()?;
+        // A core dump would have to go through all that malloc has reserved.
+        make_for(Call::new(libc::SYS_madvise, &[0, 0, libc::MADV_DONTDUMP as usize]), range)
     }
 
     /// Returns how many bytes shared memory needs from the file, or `None` if it cannot stand in.
@@ -110,9 +122,10 @@ fn refuse_mixing() -> Errno {
 impl Space {
     /// Returns whether a call may put other data in the place of some that threads are using. The kernel does
     /// that in one step, but a copy takes many.
-    pub(crate) fn replaces_data(call: Call) -> bool {
+    pub(crate) fn replaces_data(&self, call: Call) -> bool {
         let flags = call.arguments[3] as i32;
         match call.number {
+            _ if !self.is_shared() => false,
             libc::SYS_mmap => flags & (libc::MAP_FIXED | libc::MAP_ANONYMOUS) == libc::MAP_FIXED,
             libc::SYS_mremap => flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) != 0,
             _ => false,
@@ -135,10 +148,7 @@ impl Space {
             },
             libc::SYS_mremap => self.remap(call),
             libc::SYS_mprotect => self.change_protection(call).map(done),
-            libc::SYS_madvise => {
-                let range = pages(address, bytes, Errno::INVAL)?;
-                self.for_mapped_parts(call, range, |space, part| space.advise(part, third as i32)).map(done)
-            }
+            libc::SYS_madvise => self.advise(call, pages(address, bytes, Errno::INVAL)?).map(done),
             libc::SYS_msync => {
                 self.for_mapped_parts(call, pages(address, bytes, Errno::NOMEM)?, |_, _| Ok(())).map(done)
             }
@@ -158,7 +168,7 @@ impl Space {
             std::cmp::Ordering::Less => self.unmap(new_end..old_end).is_ok(),
             std::cmp::Ordering::Greater => {
                 let added = old_end..new_end;
-                self.layout.is_free(&added) && self.occupy(added, WRITABLE).is_ok()
+                self.layout.is_free(&added) && self.map_zeros(added, WRITABLE).is_ok()
             }
         };
         if is_done {
@@ -198,12 +208,12 @@ impl Space {
         match area_of(&range) {
             Area::Reserved => Err(Errno::NOMEM),
             Area::Real => self.map_real(mapping),
-            Area::Shared if mapping.has(libc::MAP_FIXED_NOREPLACE) && !self.layout.is_free(&range) => {
+            Area::Window if mapping.has(libc::MAP_FIXED_NOREPLACE) && !self.layout.is_free(&range) => {
                 Err(Errno::EXIST)
             }
-            Area::Shared => {
+            Area::Window => {
                 let file_bytes = mapping.bytes_to_copy().ok_or_else(refuse_mixing)?;
-                self.map_shared(range, mapping, file_bytes)
+                self.map_in_window(range, mapping, file_bytes)
             }
         }
     }
@@ -217,10 +227,10 @@ impl Space {
         {
             // GHC and V8 reserve a terabyte, of which they use little.
             let is_reservation = mapping.protection == libc::PROT_NONE;
-            match self.layout.find_room(Area::Shared, mapping.address, mapping.bytes) {
-                Some(range) => return self.map_shared(range, mapping, file_bytes),
+            match self.layout.find_room(Area::Window, mapping.address, mapping.bytes) {
+                Some(range) => return self.map_in_window(range, mapping, file_bytes),
                 None if is_reservation => {}
-                None => return Err(out_of_addresses()),
+                None => return Err(out_of_addresses(Area::Window)),
             }
         }
         let room = self.layout.find_room(Area::Real, mapping.address, mapping.bytes).ok_or(Errno::NOMEM)?;
@@ -233,22 +243,34 @@ impl Space {
         Ok(start)
     }
 
-    fn map_shared(&mut self, range: Range<usize>, mapping: Mapping, file_bytes: usize) -> Result<usize> {
+    pub(super) fn map_zeros(&mut self, range: Range<usize>, protection: i32) -> Result<()> {
+        self.map_in_window(range.clone(), Mapping::anonymous(range.len(), protection), 0).map(drop)
+    }
+
+    fn map_in_window(&mut self, range: Range<usize>, mapping: Mapping, file_bytes: usize) -> Result<usize> {
         if mapping.has(libc::MAP_GROWSDOWN) {
             report::warn("MAP_GROWSDOWN has no effect; map a stack with its full size");
         }
         if mapping.has(libc::MAP_LOCKED) {
             report::warn("MAP_LOCKED has no effect: pages can still move to other nodes and their disks");
         }
+        let Some(pages) = &mut self.pages else {
+            let copy = self.executable.copy_if_mapped(&mapping)?;
+            let file = copy.as_ref().map_or(mapping.file, |copy| copy.as_raw_fd() as usize);
+            Mapping { file, ..mapping }.make_private(&range)?;
+            self.layout.take(range.clone());
+            return Ok(range.start);
+        };
         let filled = if mapping.has(libc::MAP_ANONYMOUS) {
-            self.pages.clear(range.clone());
+            pages.clear(range.clone());
             Ok(())
         } else {
             let original = Original::map(mapping.file, mapping.offset, range.len(), mapping.protection)?;
-            self.pages.fill(range.clone(), original, file_bytes)
+            pages.fill(range.clone(), original, file_bytes)
         };
-        self.forget_advice(&range);
-        if let Err(errno) = filled.and_then(|()| self.occupy(range.clone(), mapping.protection)) {
+        let protected = filled.and_then(|()| pages.protect(range.clone(), mapping.protection));
+        self.layout.take(range.clone());
+        if let Err(errno) = protected {
             self.unmap(range)?;
             return Err(errno);
         }
@@ -275,26 +297,20 @@ impl Space {
 
     pub(crate) fn unmap(&mut self, range: Range<usize>) -> Result<()> {
         for (area, part) in areas(range) {
-            match area {
-                Area::Reserved => continue,
-                Area::Real => make_for(Call::new(libc::SYS_munmap, &[]), &part)?,
-                Area::Shared if self.layout.is_free(&part) => {}
-                Area::Shared => {
-                    self.pages.protect(part.clone(), libc::PROT_NONE)?;
-                    self.pages.clear(part.clone());
-                    self.forget_advice(&part);
+            match (area, &mut self.pages) {
+                (Area::Reserved, _) => continue,
+                (Area::Window, Some(_)) if self.layout.is_free(&part) => {}
+                (Area::Window, Some(pages)) => {
+                    pages.protect(part.clone(), libc::PROT_NONE)?;
+                    pages.clear(part.clone());
                 }
+                _ => make_for(Call::new(libc::SYS_munmap, &[]), &part)?,
             }
             self.modules.remove(part.clone());
             self.thread_stacks.remove(part.clone());
             self.layout.release(part);
         }
         Ok(())
-    }
-
-    fn forget_advice(&mut self, range: &Range<usize>) {
-        self.withheld_on_fork.remove(range.clone());
-        self.wiped_on_fork.remove(range.clone());
     }
 
     /// Performs mprotect(2), which stops at the first unmapped page.
@@ -309,16 +325,17 @@ impl Space {
         if protection & libc::PROT_GROWSDOWN != 0 && self.stack.contains(&address) {
             protection &= !libc::PROT_GROWSDOWN;
             range.start = self.stack.start;
+            self.stack_protection = protection & ACCESS_BITS;
         }
         for (area, part) in areas(range) {
             match area {
                 Area::Real => make_for(call, &part)?,
                 _ if protection & !ACCESS_BITS != 0 => return Err(Errno::INVAL),
                 Area::Reserved => return Err(Errno::NOMEM),
-                Area::Shared => {
+                Area::Window => {
                     let mapped = self.layout.mapped(&part).into_iter().next();
                     let mapped = mapped.filter(|mapped| mapped.start == part.start).ok_or(Errno::NOMEM)?;
-                    self.pages.protect(mapped.clone(), protection)?;
+                    super::protect(&mut self.pages, mapped.clone(), protection)?;
                     if mapped != part {
                         return Err(Errno::NOMEM);
                     }
@@ -333,7 +350,7 @@ impl Space {
         &mut self,
         call: Call,
         range: Range<usize>,
-        on_shared: impl Fn(&mut Self, Range<usize>) -> Result<()>,
+        on_shared: impl Fn(&mut Pages, Range<usize>) -> Result<()>,
     ) -> Result<()> {
         // For an empty range, the kernel only checks the flags.
         make_for(call, &(0..0))?;
@@ -342,44 +359,32 @@ impl Space {
         }
         let mut has_holes = false;
         for (area, part) in areas(range) {
-            match area {
-                Area::Reserved => has_holes = true,
-                Area::Real => match make_for(call, &part) {
+            match (area, &mut self.pages) {
+                (Area::Reserved, _) => has_holes = true,
+                (Area::Window, Some(pages)) => {
+                    has_holes |= !self.layout.is_mapped(&part);
+                    for mapped in self.layout.mapped(&part) {
+                        on_shared(pages, mapped)?;
+                    }
+                }
+                _ => match make_for(call, &part) {
                     Err(Errno::NOMEM) => has_holes = true,
                     result => result?,
                 },
-                Area::Shared => {
-                    has_holes |= !self.layout.is_mapped(&part);
-                    for mapped in self.layout.mapped(&part) {
-                        on_shared(self, mapped)?;
-                    }
-                }
             }
         }
         if has_holes { Err(Errno::NOMEM) } else { Ok(()) }
     }
 
-    fn advise(&mut self, range: Range<usize>, advice: i32) -> Result<()> {
-        let has_file = self.pages.has_copy(&range);
-        let lacks = |access| self.pages.protections(&range).iter().any(|(_, present)| present & access == 0);
-        match advice {
-            libc::MADV_FREE | libc::MADV_WIPEONFORK if has_file => return Err(Errno::INVAL),
-            libc::MADV_REMOVE if has_file => return Err(Errno::ACCESS),
-            libc::MADV_POPULATE_READ if lacks(libc::PROT_READ) => return Err(Errno::INVAL),
-            libc::MADV_POPULATE_WRITE if lacks(libc::PROT_WRITE) => return Err(Errno::INVAL),
-            libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED => self.pages.discard(&range)?,
-            libc::MADV_DONTFORK => self.withheld_on_fork.insert(range),
-            libc::MADV_DOFORK => self.withheld_on_fork.remove(range),
-            libc::MADV_WIPEONFORK => self.wiped_on_fork.insert(range),
-            libc::MADV_KEEPONFORK => self.wiped_on_fork.remove(range),
-            // These are only hints.
-            libc::MADV_NORMAL..=libc::MADV_WILLNEED
-            | libc::MADV_FREE
-            | libc::MADV_MERGEABLE..=libc::MADV_DODUMP
-            | libc::MADV_COLD..=libc::MADV_POPULATE_WRITE => {}
-            _ => return Err(Errno::INVAL),
+    /// Performs madvise(2).
+    fn advise(&mut self, call: Call, range: Range<usize>) -> Result<()> {
+        let advice = call.arguments[2] as i32;
+        // The effects of newer advice, such as guard regions, would be lost when the memory is shared.
+        let is_in_window = areas(range.clone()).iter().any(|(area, _)| *area == Area::Window);
+        if advice > libc::MADV_DONTNEED_LOCKED && is_in_window {
+            return Err(Errno::INVAL);
         }
-        Ok(())
+        self.for_mapped_parts(call, range, |pages, part| pages.advise(part, advice))
     }
 
     /// Performs mremap(2).
@@ -401,14 +406,14 @@ impl Space {
         }
         let first_page = address..address.saturating_add(PAGE_BYTES);
         let area = area_of(&first_page);
-        if area == Area::Reserved || (area == Area::Shared && !self.layout.is_mapped(&first_page)) {
+        if area == Area::Reserved || (area == Area::Window && !self.layout.is_mapped(&first_page)) {
             return Err(Errno::FAULT);
         }
         if has(libc::MREMAP_FIXED) && area_of(&wanted) != area {
             return Err(refuse_mixing());
         }
-        if area == Area::Real {
-            return self.remap_real(old, wanted, flags as i32);
+        if area == Area::Real || !self.is_shared() {
+            return self.remap_in_kernel(area, old, wanted, flags as i32);
         }
         if old.is_empty() {
             return Err(Errno::INVAL);
@@ -420,7 +425,10 @@ impl Space {
         if wanted.len() == old.len() && !must_move {
             return Ok(address);
         }
-        if area_of(&old) != Area::Shared || !self.layout.is_mapped(&old) || !self.pages.is_uniform(&old) {
+        if area_of(&old) != Area::Window
+            || !self.layout.is_mapped(&old)
+            || !self.shared_pages().is_uniform(&old)
+        {
             return Err(Errno::FAULT);
         }
         let grown = address..address + wanted.len();
@@ -430,54 +438,44 @@ impl Space {
         } else if !must_move && area_of(&grown) == area && self.layout.is_free(&(old.end..grown.end)) {
             grown
         } else if has(libc::MREMAP_MAYMOVE) {
-            self.layout.find_room(area, wanted.start, wanted.len()).ok_or_else(out_of_addresses)?
+            self.layout.find_room(area, wanted.start, wanted.len()).ok_or_else(|| out_of_addresses(area))?
         } else {
             return Err(Errno::NOMEM);
         };
-        self.move_shared(old, new, has(libc::MREMAP_DONTUNMAP))
-    }
-
-    fn move_shared(&mut self, old: Range<usize>, new: Range<usize>, keeps_old: bool) -> Result<usize> {
-        // Linux allowed this only for anonymous memory before 5.13.
-        if keeps_old && self.pages.has_copy(&old) {
-            return Err(Errno::INVAL);
-        }
-        if let Err(errno) = self.pages.relocate(&old, &new) {
-            if new.start != old.start {
-                self.pages.clear(new);
-            }
-            return Err(errno);
-        }
-        self.occupy(new.clone(), self.pages.protection_at(old.start))?;
-        for advised in [&mut self.withheld_on_fork, &mut self.wiped_on_fork] {
-            if advised.contains(&old.start) {
-                advised.insert(new.clone());
-            }
-        }
-        if keeps_old {
-            self.pages.discard(&old)?;
-        } else if new.start != old.start {
+        let keeps_old = has(libc::MREMAP_DONTUNMAP);
+        self.shared_pages().remap(&old, &new, keeps_old)?;
+        self.layout.take(new.clone());
+        if !keeps_old && new.start != old.start {
             self.unmap(old)?;
         }
         Ok(new.start)
     }
 
-    /// Lets the kernel resize or move a real mapping, but not choose an address among the rank's own.
-    fn remap_real(&mut self, old: Range<usize>, wanted: Range<usize>, flags: i32) -> Result<usize> {
+    fn shared_pages(&mut self) -> &mut Pages {
+        self.pages.as_mut().expect("the memory is shared")
+    }
+
+    /// Lets the kernel resize or move a mapping, but only within its area.
+    fn remap_in_kernel(
+        &mut self,
+        area: Area,
+        old: Range<usize>,
+        wanted: Range<usize>,
+        flags: i32,
+    ) -> Result<usize> {
         let remap = |flags: i32, target: usize| {
             Call::new(libc::SYS_mremap, &[old.start, old.len(), wanted.len(), flags as usize, target]).make()
         };
-        if !old.is_empty() && area_of(&old) != Area::Real {
+        if !old.is_empty() && area_of(&old) != area {
             return Err(Errno::FAULT);
         }
         let may_stay = flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) == 0
-            && area_of(&(old.start..old.start + wanted.len())) == Area::Real;
+            && area_of(&(old.start..old.start + wanted.len())) == area;
         let start = match if may_stay { remap(0, 0) } else { Err(Errno::NOMEM) } {
             Err(Errno::NOMEM) if flags & libc::MREMAP_FIXED != 0 => remap(flags, wanted.start)?,
             Err(Errno::NOMEM) if flags & libc::MREMAP_MAYMOVE != 0 => {
-                let room =
-                    self.layout.find_room(Area::Real, wanted.start, wanted.len()).ok_or(Errno::NOMEM)?;
-                remap(flags | libc::MREMAP_FIXED, room.start)?
+                let room = self.layout.find_room(area, wanted.start, wanted.len());
+                remap(flags | libc::MREMAP_FIXED, room.ok_or_else(|| out_of_addresses(area))?.start)?
             }
             result => result?,
         };
@@ -489,7 +487,9 @@ impl Space {
     }
 }
 
-fn out_of_addresses() -> Errno {
-    report::warn("mmap has failed, because the addresses of a job are limited by the cluster's memory");
+fn out_of_addresses(area: Area) -> Errno {
+    if area == Area::Window {
+        report::warn("mmap has failed, because the addresses of a job are limited by the cluster's memory");
+    }
     Errno::NOMEM
 }

@@ -27,9 +27,9 @@ const RANDOM_PARTS: usize = 32;
 /// What a mapping at some address consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Area {
-    /// Pages of the shared file.
-    Shared,
-    /// A mapping of rank 0's kernel.
+    /// Private memory of the program, which moves into the shared file when a thread leaves rank 0.
+    Window,
+    /// A mapping that only rank 0 ever has.
     Real,
     /// The rank uses the address. To the program, it is unmapped and cannot be mapped.
     Reserved,
@@ -43,8 +43,8 @@ pub(super) fn areas(range: Range<usize>) -> Vec<(Area, Range<usize>)> {
     areas.insert(0..usize::MAX, Area::Reserved);
     areas.insert(0..PROGRAM_END, Area::Real);
     areas.insert(file, Area::Reserved);
-    for addresses in [shared.window()].into_iter().chain(shared.fixed()) {
-        areas.insert(addresses, Area::Shared);
+    for addresses in shared.program_addresses() {
+        areas.insert(addresses, Area::Window);
     }
     areas.overlapping(&range).map(|(addresses, area)| (*area, overlap(addresses, &range))).collect()
 }
@@ -64,9 +64,10 @@ pub(super) fn overlap(first: &Range<usize>, second: &Range<usize>) -> Range<usiz
 #[derive(Debug)]
 pub(super) struct Layout {
     free: RangeSet<usize>,
+    ever_used: RangeSet<usize>,
     is_randomized: bool,
     /// Where the search for room begins in each area.
-    shared_base: usize,
+    window_base: usize,
     real_base: usize,
 }
 
@@ -75,11 +76,12 @@ impl Layout {
         let window = memory::shared().window();
         let mut layout = Self {
             free: [window.clone(), REAL_ADDRESSES].into(),
+            ever_used: RangeSet::new(),
             is_randomized: is_randomization_wanted(),
-            shared_base: window.start + window.len() / GROWTH_PARTS,
+            window_base: window.start + window.len() / GROWTH_PARTS,
             real_base: REAL_ADDRESSES.start,
         };
-        layout.shared_base += layout.random_offset(window.len() / RANDOM_PARTS, PAGE_BYTES);
+        layout.window_base += layout.random_offset(window.len() / RANDOM_PARTS, PAGE_BYTES);
         layout.real_base += layout.random_offset(REAL_ADDRESSES.len() / 2, PAGE_BYTES);
         layout
     }
@@ -108,7 +110,7 @@ impl Layout {
     /// Finds unused pages, at `hint` if they are free there.
     pub(super) fn find_room(&self, area: Area, hint: usize, bytes: usize) -> Option<Range<usize>> {
         let (all, base) = match area {
-            Area::Shared => (memory::shared().window(), self.shared_base),
+            Area::Window => (memory::shared().window(), self.window_base),
             Area::Real => (REAL_ADDRESSES, self.real_base),
             Area::Reserved => return None,
         };
@@ -134,9 +136,19 @@ impl Layout {
         self.free.gaps(range).next().is_none()
     }
 
-    /// Returns the mapped parts of a shared range.
+    /// Returns the mapped parts of a range of the window.
     pub(super) fn mapped(&self, range: &Range<usize>) -> Vec<Range<usize>> {
         self.free.gaps(range).collect()
+    }
+
+    /// Returns the other parts.
+    pub(super) fn unused(&self, range: &Range<usize>) -> Vec<Range<usize>> {
+        self.free.overlapping(range).map(|free| overlap(free, range)).collect()
+    }
+
+    /// Returns the addresses that are mapped or have been.
+    pub(super) fn ever_used(&self) -> impl Iterator<Item = Range<usize>> {
+        self.ever_used.iter().cloned()
     }
 
     pub(super) fn is_mapped(&self, range: &Range<usize>) -> bool {
@@ -144,6 +156,7 @@ impl Layout {
     }
 
     pub(super) fn take(&mut self, range: Range<usize>) {
+        self.ever_used.insert(range.clone());
         self.free.remove(range);
     }
 

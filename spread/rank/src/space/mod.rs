@@ -1,22 +1,26 @@
 //! The program's address space.
 //!
-//! Private mappings are ranges of the shared file, into which the contents of a file are copied. Free ranges
-//! are zeroed. Any other mapping is a real one that only rank 0 has, at addresses that are unused on all
+//! Private mappings lie in the *window*. At first they are ordinary mappings, for which this module only chooses
+//! the addresses. Once the memory is shared they are ranges of the shared file, into which the contents of a
+//! file are copied. Any other mapping is a real one that only rank 0 has, at addresses that are unused on all
 //! ranks.
 
 mod calls;
+mod executable;
 mod layout;
 mod openmp;
+mod page_map;
 mod pages;
+mod sharing;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(crate) use calls::Mapping;
-use layout::Layout;
+use executable::WritableExecutable;
+use layout::{Area, Layout, areas, overlap};
 use openmp::Replacement;
 use pages::Pages;
-pub(crate) use pages::WRITABLE;
 use rangemap::{RangeMap, RangeSet};
 use rustix::io::Result;
 use rustix::process::{Resource, getrlimit};
@@ -24,7 +28,7 @@ use scifs_spread_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
 use crate::memory;
-use crate::report::OrFail;
+use crate::procfs::Region;
 
 /// The gap below the main thread's stack, as in the kernel.
 const STACK_GUARD_BYTES: usize = 1 << 20;
@@ -39,18 +43,47 @@ struct Module {
     start: usize,
 }
 
+/// What `/proc/self/maps` says about some addresses of the window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Name<'a> {
+    Anonymous,
+    Stack,
+    Heap,
+    Module(&'a Module),
+}
+
+impl Name<'_> {
+    fn of(self, addresses: Range<usize>) -> Region {
+        let (name, offset) = match self {
+            Self::Anonymous => (String::new(), 0),
+            Self::Stack => ("[stack]".into(), 0),
+            Self::Heap => ("[heap]".into(), 0),
+            Self::Module(module) => (module.path.display().to_string(), addresses.start - module.start),
+        };
+        Region { addresses, name, offset }
+    }
+}
+
+/// Changes the protection of mapped pages in the window.
+fn protect(pages: &mut Option<Pages>, range: Range<usize>, protection: i32) -> Result<()> {
+    match pages {
+        Some(pages) => pages.protect(range, protection),
+        None => memory::protect(range, protection),
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Space {
     layout: Layout,
-    pages: Pages,
+    /// This is `None` while the memory is private.
+    pages: Option<Pages>,
+    executable: WritableExecutable,
     modules: RangeMap<usize, Module>,
     openmp: Replacement,
-    /// The shared ranges with `MADV_DONTFORK`, and those with `MADV_WIPEONFORK`.
-    withheld_on_fork: RangeSet<usize>,
-    wiped_on_fork: RangeSet<usize>,
     /// The main thread's stack, and the lowest address to which it can grow.
     stack: Range<usize>,
     stack_floor: usize,
+    stack_protection: i32,
     /// The mappings with `MAP_STACK`.
     thread_stacks: RangeSet<usize>,
     /// The first and the current value of brk(2).
@@ -59,38 +92,32 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(crate) fn new(library: &Path) -> Self {
+    pub(crate) fn new(executable: &Path, library: &Path) -> Self {
         let layout = Layout::new();
         let break_start = layout.choose_break();
         Self {
             layout,
-            pages: Pages::default(),
+            pages: None,
+            executable: WritableExecutable::new(executable),
             modules: RangeMap::new(),
             openmp: Replacement::new(library),
-            withheld_on_fork: RangeSet::new(),
-            wiped_on_fork: RangeSet::new(),
             stack: 0..0,
             stack_floor: 0,
+            stack_protection: libc::PROT_NONE,
             thread_stacks: RangeSet::new(),
             break_start,
             program_break: break_start,
         }
     }
 
-    /// Marks shared pages as mapped.
-    fn occupy(&mut self, range: Range<usize>, protection: i32) -> Result<()> {
-        self.protect(range.clone(), protection)?;
-        self.layout.take(range);
-        Ok(())
-    }
-
     /// Maps the main thread's stack before anything else, and returns the address below which it is used.
     pub(crate) fn allocate_stack(&mut self, protection: i32) -> Result<usize> {
         let room = self.layout.choose_stack_room();
+        self.layout.take(room.clone());
         self.stack = room.end - PAGE_BYTES..room.end;
         self.stack_floor = room.start + STACK_GUARD_BYTES;
-        self.occupy(room.clone(), libc::PROT_NONE)?;
-        self.protect(self.stack.clone(), protection)?;
+        self.stack_protection = protection;
+        self.map_zeros(self.stack.clone(), protection)?;
         self.grow_stack()?;
         Ok(room.end - self.layout.random_offset(PAGE_BYTES, align_of::<u128>()))
     }
@@ -101,34 +128,15 @@ impl Space {
         let start =
             self.stack.end - limit.min(self.stack.end - self.stack_floor).next_multiple_of(PAGE_BYTES);
         if start < self.stack.start {
-            self.protect(start..self.stack.start, self.pages.protection_at(self.stack.start))?;
+            self.map_zeros(start..self.stack.start, self.stack_protection)?;
             self.stack.start = start;
         }
         Ok(())
     }
 
-    pub(crate) fn protect(&mut self, range: Range<usize>, protection: i32) -> Result<()> {
-        self.pages.protect(range, protection)
-    }
-
+    /// Returns the changes of protection that the other ranks lack.
     pub(crate) fn take_unsent(&mut self) -> Vec<(Range<usize>, i32)> {
-        self.pages.take_unsent()
-    }
-
-    /// Protects the memory after it has been mapped anew.
-    pub(crate) fn restore_protections(&mut self) {
-        self.pages.protect_again();
-    }
-
-    /// Protects a forked child's copy of the memory, and removes what the child must not inherit.
-    pub(crate) fn protect_again(&mut self) {
-        self.restore_protections();
-        for range in std::mem::take(&mut self.withheld_on_fork) {
-            self.unmap(range).or_fail("withhold memory from a child");
-        }
-        for range in self.wiped_on_fork.iter() {
-            self.pages.discard(range).or_fail("wipe a child's memory");
-        }
+        self.pages.as_mut().map(Pages::take_unsent).unwrap_or_default()
     }
 
     pub(crate) fn note_that_library_runs(&mut self) {
@@ -142,18 +150,34 @@ impl Space {
 
     /// Records an executable or a library before its symbols are bound.
     pub(crate) fn add_module(&mut self, elf: &Elf, start: usize) {
-        self.openmp.admit(elf, start, &self.pages);
+        self.openmp.admit(elf, start, &mut self.pages);
         self.modules
             .insert(start..start + elf.addresses().len().max(1), Module { path: elf.path.clone(), start });
     }
 
-    /// Returns the name and the offset that `/proc/self/maps` would show for an address.
-    pub(crate) fn source(&self, address: usize) -> (String, usize) {
-        match self.modules.get(&address) {
-            Some(module) => (module.path.display().to_string(), address - module.start),
-            None if self.stack.contains(&address) => ("[stack]".into(), 0),
-            None => (String::new(), 0),
+    /// Splits a mapping of the window as the kernel would if it had loaded the program, and names the parts.
+    pub(crate) fn regions(&self, mapping: Range<usize>) -> Vec<Region> {
+        let heap = self.break_start..self.program_break.next_multiple_of(PAGE_BYTES);
+        let mut names = RangeMap::new();
+        names.insert(mapping.clone(), Name::Anonymous);
+        for (addresses, module) in self.modules.overlapping(&mapping) {
+            names.insert(addresses.clone(), Name::Module(module));
         }
+        for (addresses, name) in [(self.stack.clone(), Name::Stack), (heap, Name::Heap)] {
+            if !addresses.is_empty() {
+                names.insert(addresses, name);
+            }
+        }
+
+        let mut regions = Vec::new();
+        for (_, part) in areas(mapping).into_iter().filter(|(area, _)| *area == Area::Window) {
+            for mapped in self.layout.mapped(&part) {
+                for (addresses, name) in names.overlapping(&mapped) {
+                    regions.push(name.of(overlap(addresses, &mapped)));
+                }
+            }
+        }
+        regions
     }
 
     /// Says what is at an address.
@@ -166,7 +190,7 @@ impl Space {
             "variables on a thread's stack".into()
         } else if let Some(function) = self.allocator_of(address) {
             format!("memory allocated by {function}")
-        } else if memory::is_shared(address) {
+        } else if memory::is_shareable(address) {
             format!("allocated memory at {:#x}", address - address % PAGE_BYTES)
         } else {
             format!("{address:#x}")

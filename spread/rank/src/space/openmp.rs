@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use scifs_spread_abi::PAGE_BYTES;
 
 use super::pages::Pages;
+use super::protect;
 use crate::elf::{Elf, Word};
 use crate::memory;
 use crate::report::{self, OrFail};
@@ -71,6 +72,8 @@ pub(super) struct Replacement {
     /// The library's OpenMP functions, and the offsets of their entries in its symbol table.
     offered: BTreeSet<Vec<u8>>,
     symbol_offsets: BTreeMap<Vec<u8>, usize>,
+    /// The protection of the pages that have that table.
+    table_protection: i32,
     /// The library's code has run, so further modules are from dlopen(3) and may be outside the global scope.
     pub(super) is_running: bool,
     /// The library's address, once it is mapped.
@@ -89,6 +92,7 @@ impl Replacement {
         let is_set =
             |name, value| std::env::var(name).is_ok_and(|text| text.trim().eq_ignore_ascii_case(value));
         Self {
+            table_protection: elf.first_protection(),
             library: elf.path,
             offered: symbol_offsets.keys().cloned().collect(),
             symbol_offsets,
@@ -105,7 +109,7 @@ impl Replacement {
     }
 
     /// Examines a module whose first page has just been mapped at `start`.
-    pub(super) fn admit(&mut self, elf: &Elf, start: usize, pages: &Pages) {
+    pub(super) fn admit(&mut self, elf: &Elf, start: usize, pages: &mut Option<Pages>) {
         if elf.path == self.library && self.start.is_none() {
             self.start = Some(start);
             if self.is_withdrawn {
@@ -177,16 +181,18 @@ impl Replacement {
         self.witnesses.iter().any(|word| memory::read(word.address) != Ok(word.value))
     }
 
-    fn withdraw(&mut self, pages: &Pages) {
+    fn withdraw(&mut self, pages: &mut Option<Pages>) {
         /// The offset of `st_shndx` in a symbol. `st_value` follows, and zeros in both make it undefined.
         const SECTION_OFFSET: usize = 6;
         const UNDEFINED: [u8; 10] = [0; _];
         self.is_withdrawn = true;
         let (Some(start), Some(last)) = (self.start, self.symbol_offsets.values().max()) else { return };
         let table = start..(start + last + SECTION_OFFSET + UNDEFINED.len()).next_multiple_of(PAGE_BYTES);
-        let mut fields = self.symbol_offsets.values().map(|offset| start + offset + SECTION_OFFSET);
-        pages
-            .with_access(&table, || fields.try_for_each(|field| memory::write(field, &UNDEFINED)))
-            .or_fail("withdraw the library's OpenMP functions");
+        let operation = "withdraw the library's OpenMP functions";
+        protect(pages, table.clone(), self.table_protection | libc::PROT_WRITE).or_fail(operation);
+        for offset in self.symbol_offsets.values() {
+            memory::write(start + offset + SECTION_OFFSET, &UNDEFINED).or_fail(operation);
+        }
+        protect(pages, table, self.table_protection).or_fail(operation);
     }
 }

@@ -1,4 +1,4 @@
-//! The protection and the contents of the program's shared pages.
+//! The protection and the contents of the program's pages, once they are in the shared file.
 //!
 //! A change of protection and a punched hole each cost a round trip to all ranks, so both are skipped
 //! wherever they would change nothing.
@@ -11,10 +11,10 @@ use scifs_spread_abi::PAGE_BYTES;
 
 use super::layout::overlap;
 use crate::cpu::Call;
-use crate::memory;
+use crate::memory::{self, WRITABLE};
+use crate::procfs::KernelMapping;
 use crate::report::OrFail;
 
-pub(crate) const WRITABLE: i32 = libc::PROT_READ | libc::PROT_WRITE;
 const COPY_STEP_BYTES: usize = 1 << 20;
 
 /// A read-only mapping of a file among the rank's own addresses, from which a private mapping gets its
@@ -31,6 +31,40 @@ impl Original {
         let start = Call::new(libc::SYS_mmap, &arguments).make()?;
         Ok(Self(start..start + bytes))
     }
+
+    /// Moves a part of one private mapping here from the program's addresses, in one step. It keeps what the
+    /// program has written until that is [released](Self::release).
+    pub(super) fn take(range: &Range<usize>) -> Result<Self> {
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        let arguments = [0, range.len(), libc::PROT_NONE as usize, flags as usize, usize::MAX];
+        let start = Call::new(libc::SYS_mmap, &arguments).make()?;
+        let original = Self(start..start + range.len());
+        move_mapping(range, start)?;
+        Call::new(libc::SYS_mprotect, &[start, range.len(), libc::PROT_READ as usize]).make()?;
+        Call::new(libc::SYS_madvise, &[start, range.len(), libc::MADV_DOFORK as usize]).make()?;
+        Ok(original)
+    }
+
+    pub(super) fn addresses(&self) -> Range<usize> {
+        self.0.clone()
+    }
+
+    /// Frees some of the pages.
+    pub(super) fn release(&self, range: &Range<usize>) {
+        debug_assert!(self.0.start <= range.start && range.end <= self.0.end);
+        release(range);
+    }
+}
+
+fn release(range: &Range<usize>) {
+    Call::new(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as usize])
+        .make()
+        .or_fail("free memory");
+}
+
+fn move_mapping(range: &Range<usize>, target: usize) -> Result<()> {
+    let flags = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as usize;
+    Call::new(libc::SYS_mremap, &[range.start, range.len(), range.len(), flags, target]).make().map(drop)
 }
 
 impl Drop for Original {
@@ -39,13 +73,17 @@ impl Drop for Original {
     }
 }
 
-/// The distance from a copy to its original, which is the same for all pages of a mapping.
+/// Where the original of a copy is. This is the same for all pages of a mapping, and for no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Distance(usize);
+struct Source {
+    distance: usize,
+    /// This keeps two mappings apart whose originals happen to be adjacent too.
+    number: u64,
+}
 
-impl Distance {
+impl Source {
     fn original_of(self, copy: &Range<usize>) -> Range<usize> {
-        copy.start + self.0..copy.end + self.0
+        copy.start + self.distance..copy.end + self.distance
     }
 }
 
@@ -56,18 +94,23 @@ pub(super) struct Pages {
     /// The changes of protection that the other ranks lack.
     unsent: RangeMap<usize, i32>,
     /// The ranges that hold copies of files. Each owns that part of an [`Original`].
-    copies: RangeMap<usize, Distance>,
+    copies: RangeMap<usize, Source>,
     /// The ranges to which the program may have written. All others hold zeros or the contents of their file.
     written: RangeSet<usize>,
+    /// The number of originals so far.
+    sources: u64,
+    /// The ranges with `MADV_DONTFORK`, and those with `MADV_WIPEONFORK`.
+    withheld_on_fork: RangeSet<usize>,
+    wiped_on_fork: RangeSet<usize>,
 }
 
 impl Pages {
-    pub(super) fn protection_at(&self, address: usize) -> i32 {
+    fn protection_at(&self, address: usize) -> i32 {
         self.protections.get(&address).copied().unwrap_or(WRITABLE)
     }
 
     /// Splits a range where its protection changes.
-    pub(super) fn protections(&self, range: &Range<usize>) -> Vec<(Range<usize>, i32)> {
+    fn protections(&self, range: &Range<usize>) -> Vec<(Range<usize>, i32)> {
         let special = self.protections.overlapping(range).map(|(part, value)| (overlap(part, range), *value));
         special.chain(self.protections.gaps(range).map(|part| (part, WRITABLE))).collect()
     }
@@ -75,12 +118,7 @@ impl Pages {
     pub(super) fn protect(&mut self, range: Range<usize>, protection: i32) -> Result<()> {
         if self.protections(&range).iter().any(|(_, present)| *present != protection) {
             memory::protect(range.clone(), protection)?;
-            self.unsent.insert(range.clone(), protection);
-            if protection == WRITABLE {
-                self.protections.remove(range.clone());
-            } else {
-                self.protections.insert(range.clone(), protection);
-            }
+            self.note_protection(range.clone(), protection);
         }
         if protection & libc::PROT_WRITE != 0 {
             self.written.insert(range);
@@ -88,35 +126,74 @@ impl Pages {
         Ok(())
     }
 
+    /// Records a protection without applying it.
+    pub(super) fn note_protection(&mut self, range: Range<usize>, protection: i32) {
+        self.unsent.insert(range.clone(), protection);
+        if protection == WRITABLE {
+            self.protections.remove(range);
+        } else {
+            self.protections.insert(range, protection);
+        }
+    }
+
+    /// Records what the kernel has known about a private mapping whose contents move into the file.
+    pub(super) fn note_mapping(&mut self, range: Range<usize>, mapping: &KernelMapping) {
+        self.note_protection(range.clone(), mapping.protection);
+        if mapping.is_withheld_on_fork {
+            self.withheld_on_fork.insert(range.clone());
+        }
+        if mapping.is_wiped_on_fork {
+            self.wiped_on_fork.insert(range.clone());
+        }
+        self.written.insert(range);
+    }
+
     pub(super) fn take_unsent(&mut self) -> Vec<(Range<usize>, i32)> {
         std::mem::take(&mut self.unsent).into_iter().collect()
     }
 
-    pub(super) fn protect_again(&self) {
-        for (range, protection) in self.protections.iter() {
-            memory::protect(range.clone(), *protection).or_fail("protect a child's memory");
+    /// Gives each page its protection, after the memory has been mapped anew.
+    pub(super) fn apply_protections(&self) {
+        for addresses in memory::shared().program_addresses() {
+            for (range, protection) in self.protections(&addresses) {
+                memory::protect(range, protection).or_fail("protect the program's memory");
+            }
         }
     }
 
+    /// Gives a forked child's writable copy of the file the attributes of the mappings that it stands for.
+    /// Returns the ranges that the child must not inherit.
+    pub(super) fn hand_to_kernel(self) -> Result<RangeSet<usize>> {
+        for (copy, source) in self.copies.iter() {
+            restore_original(copy, &source.original_of(copy))?;
+        }
+        self.apply_protections();
+        for range in self.wiped_on_fork.iter() {
+            release(range);
+            Call::new(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_WIPEONFORK as usize])
+                .make()?;
+        }
+        Ok(self.withheld_on_fork)
+    }
+
     /// Lets this rank read and write a range during an action. The other ranks need not know.
-    pub(super) fn with_access<T>(
-        &self,
-        range: &Range<usize>,
-        action: impl FnOnce() -> Result<T>,
-    ) -> Result<T> {
+    fn with_access<T>(&self, range: &Range<usize>, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut parts = self.protections(range);
         parts.retain(|(_, protection)| protection & WRITABLE != WRITABLE);
-        let opened = parts
-            .iter()
-            .try_for_each(|(part, protection)| memory::protect(part.clone(), protection | WRITABLE));
-        let result = opened.and_then(|()| action());
+        let open = || {
+            for (part, protection) in &parts {
+                memory::protect(part.clone(), protection | WRITABLE)?;
+            }
+            Ok(())
+        };
+        let result = open().and_then(|()| action());
         for (part, protection) in parts {
             memory::protect(part, protection).or_fail("restore the protection of memory");
         }
         result
     }
 
-    pub(super) fn has_copy(&self, range: &Range<usize>) -> bool {
+    fn has_copy(&self, range: &Range<usize>) -> bool {
         self.copies.overlaps(range)
     }
 
@@ -126,8 +203,8 @@ impl Pages {
         sources == 1 && self.protections(range).len() == 1
     }
 
-    fn copies_in(&self, range: &Range<usize>) -> Vec<(Range<usize>, Distance)> {
-        self.copies.overlapping(range).map(|(copy, distance)| (overlap(copy, range), *distance)).collect()
+    fn copies_in(&self, range: &Range<usize>) -> Vec<(Range<usize>, Source)> {
+        self.copies.overlapping(range).map(|(copy, source)| (overlap(copy, range), *source)).collect()
     }
 
     /// Returns the smallest range outside of which the program has not written to `range`.
@@ -147,10 +224,12 @@ impl Pages {
         if let Some(used) = used {
             memory::shared().zero(used.start.max(kept_end)..used.end);
         }
-        for (copy, distance) in copies {
-            drop(Original(distance.original_of(&copy)));
+        for (copy, source) in copies {
+            drop(Original(source.original_of(&copy)));
         }
         self.copies.remove(range.clone());
+        self.withheld_on_fork.remove(range.clone());
+        self.wiped_on_fork.remove(range.clone());
         self.written.remove(range);
     }
 
@@ -163,9 +242,12 @@ impl Pages {
         if filled.is_empty() || self.read_file(&filled)? == filled.end { Ok(()) } else { Err(Errno::IO) }
     }
 
-    fn adopt(&mut self, range: Range<usize>, original: Original) {
+    /// Records that a range is a copy of `original`.
+    pub(super) fn adopt(&mut self, range: Range<usize>, original: Original) {
         debug_assert_eq!(range.len(), original.0.len());
-        self.copies.insert(range.clone(), Distance(original.0.start - range.start));
+        self.sources += 1;
+        self.copies
+            .insert(range.clone(), Source { distance: original.0.start - range.start, number: self.sources });
         std::mem::forget(original);
     }
 
@@ -177,8 +259,7 @@ impl Pages {
                 let step = COPY_STEP_BYTES.min(range.len() - offset);
                 let bytes = memory::copy_some(original.start + offset, range.start + offset, step);
                 // The original's pages must not count towards this process's memory.
-                let release = [original.start + offset, step, libc::MADV_DONTNEED_LOCKED as usize];
-                let _ = Call::new(libc::SYS_madvise, &release).make();
+                release(&(original.start + offset..original.start + offset + step));
                 if bytes < step {
                     return Ok(range.start + offset + bytes - bytes % PAGE_BYTES);
                 }
@@ -187,8 +268,54 @@ impl Pages {
         })
     }
 
+    /// Performs madvise(2) for mapped pages.
+    pub(super) fn advise(&mut self, range: Range<usize>, advice: i32) -> Result<()> {
+        let has_file = self.has_copy(&range);
+        let lacks = |access| self.protections(&range).iter().any(|(_, present)| present & access == 0);
+        match advice {
+            libc::MADV_FREE | libc::MADV_WIPEONFORK if has_file => return Err(Errno::INVAL),
+            libc::MADV_REMOVE if has_file => return Err(Errno::ACCESS),
+            libc::MADV_POPULATE_READ if lacks(libc::PROT_READ) => return Err(Errno::INVAL),
+            libc::MADV_POPULATE_WRITE if lacks(libc::PROT_WRITE) => return Err(Errno::INVAL),
+            libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED => self.discard(&range)?,
+            libc::MADV_DONTFORK => self.withheld_on_fork.insert(range),
+            libc::MADV_DOFORK => self.withheld_on_fork.remove(range),
+            libc::MADV_WIPEONFORK => self.wiped_on_fork.insert(range),
+            libc::MADV_KEEPONFORK => self.wiped_on_fork.remove(range),
+            // These are only hints.
+            libc::MADV_NORMAL..=libc::MADV_WILLNEED
+            | libc::MADV_FREE
+            | libc::MADV_MERGEABLE..=libc::MADV_DODUMP
+            | libc::MADV_COLD..=libc::MADV_POPULATE_WRITE => {}
+            _ => return Err(Errno::INVAL),
+        }
+        Ok(())
+    }
+
+    /// Performs mremap(2) for the uniform range `old`. `new` either starts at the same address, or is clear.
+    /// The caller unmaps `old` if it has moved, unless it `keeps_old`.
+    pub(super) fn remap(&mut self, old: &Range<usize>, new: &Range<usize>, keeps_old: bool) -> Result<()> {
+        // Linux allowed this only for anonymous memory before 5.13.
+        if keeps_old && self.has_copy(old) {
+            return Err(Errno::INVAL);
+        }
+        if let Err(errno) = self.relocate(old, new) {
+            if new.start != old.start {
+                self.clear(new.clone());
+            }
+            return Err(errno);
+        }
+        self.protect(new.clone(), self.protection_at(old.start))?;
+        for advised in [&mut self.withheld_on_fork, &mut self.wiped_on_fork] {
+            if advised.contains(&old.start) {
+                advised.insert(new.clone());
+            }
+        }
+        if keeps_old { self.discard(old) } else { Ok(()) }
+    }
+
     /// Discards what the program has written, as `MADV_DONTNEED` does.
-    pub(super) fn discard(&mut self, range: &Range<usize>) -> Result<()> {
+    fn discard(&mut self, range: &Range<usize>) -> Result<()> {
         for anonymous in self.copies.gaps(range) {
             if let Some(written) = self.written_span(&anonymous) {
                 memory::shared().zero(written);
@@ -207,20 +334,19 @@ impl Pages {
         Ok(())
     }
 
-    /// Gives `new` the contents of the uniform range `old`, followed by more of its file if it has one. They
-    /// either start at the same address, or `new` is clear. The caller then protects `new`.
-    pub(super) fn relocate(&mut self, old: &Range<usize>, new: &Range<usize>) -> Result<()> {
-        let distance = self.copies.get(&old.start).copied();
+    /// Gives `new` the contents of `old`, followed by more of its file if it has one.
+    fn relocate(&mut self, old: &Range<usize>, new: &Range<usize>) -> Result<()> {
+        let source = self.copies.get(&old.start).copied();
         if new.start != old.start {
-            let used = if distance.is_some() { Some(old.clone()) } else { self.written_span(old) };
+            let used = if source.is_some() { Some(old.clone()) } else { self.written_span(old) };
             if let Some(used) = used {
                 let target = new.start + (used.start - old.start)..new.start + (used.end - old.start);
                 self.written.insert(target.clone());
                 self.with_access(&used, || self.with_access(&target, || copy_data(&used, target.start)))?;
             }
         }
-        let Some(distance) = distance else { return Ok(()) };
-        let original = distance.original_of(old);
+        let Some(source) = source else { return Ok(()) };
+        let original = source.original_of(old);
         let arguments = [original.start, old.len(), new.len(), libc::MREMAP_MAYMOVE as usize];
         let start = Call::new(libc::SYS_mremap, &arguments).make()?;
         self.copies.remove(old.clone());
@@ -233,6 +359,29 @@ impl Pages {
         }
         Ok(())
     }
+}
+
+/// Puts a mapping of a file in the place of its private copy. Only the pages that differ take memory.
+fn restore_original(copy: &Range<usize>, original: &Range<usize>) -> Result<()> {
+    let mut changed = Vec::new();
+    let mut in_file = [0; PAGE_BYTES];
+    let mut in_copy = [0; PAGE_BYTES];
+    for offset in (0..copy.len()).step_by(PAGE_BYTES) {
+        if memory::read_bytes(original.start + offset, &mut in_file).is_err() {
+            // The file ends here.
+            break;
+        }
+        memory::read_bytes(copy.start + offset, &mut in_copy)?;
+        if in_copy != in_file {
+            changed.push((copy.start + offset, in_copy));
+        }
+    }
+    move_mapping(original, copy.start)?;
+    memory::protect(copy.clone(), WRITABLE)?;
+    for (address, page) in changed {
+        memory::write(address, &page)?;
+    }
+    Ok(())
 }
 
 fn span(first: Range<usize>, second: Range<usize>) -> Range<usize> {

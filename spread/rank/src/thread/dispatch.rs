@@ -60,24 +60,14 @@ impl Thread {
             _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
-            | SYS_shmat => self.change_space(Space::replaces_data(request), |space| space.perform(request)),
-            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::is_shared(first) => request.make(),
+            | SYS_shmat => self.change_space(request, |space| space.perform(request)),
+            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::is_shareable(first) => request.make(),
             SYS_mlock | SYS_mlock2 | SYS_mlockall => {
                 report::warn("mlock has no effect: pages can still move to other nodes and their disks");
                 Ok(0)
             }
             SYS_munlock => Ok(0),
-            SYS_setrlimit | SYS_prlimit64 => {
-                let was_limited = memory::is_limited();
-                let result = pass_on();
-                if memory::is_limited() && !was_limited {
-                    report::warn(
-                        "RLIMIT_AS and RLIMIT_DATA do not bound the program's allocations, but can make its \
-                         threads and system calls fail; limit the cluster's memory= instead",
-                    );
-                }
-                self.change_space(false, Space::grow_stack).and(result)
-            }
+            SYS_setrlimit | SYS_prlimit64 => self.change_limit(request),
             SYS_clock_gettime | SYS_getrusage | SYS_times => {
                 let result = pass_on()?;
                 self.add_remote_cpu_time(request).map(|()| result)
@@ -197,14 +187,38 @@ impl Thread {
         }
     }
 
-    fn change_space<T>(&self, needs_pause: bool, change: impl FnOnce(&mut Space) -> T) -> T {
+    fn change_space<T>(&self, request: Call, change: impl FnOnce(&mut Space) -> T) -> T {
         let mut space = lock(&self.process.space);
-        let _pause = (needs_pause && self.seat.is_some()).then(|| Pause::begin(self.peers(), &space));
+        let needs_pause = space.replaces_data(request) && self.seat.is_some();
+        let _pause = needs_pause.then(|| Pause::begin(self.peers(), &space));
         let result = change(&mut space);
         if let Some(peers) = self.peers() {
             peers.send_protections(&mut space);
         }
         result
+    }
+
+    fn change_limit(&self, request: Call) -> Result<usize> {
+        let (target, resource, new_limit) = match (request.number, request.arguments) {
+            (SYS_setrlimit, [resource, limit, ..]) => (0, resource, limit),
+            (_, [target, resource, limit, ..]) => (target as u32, resource, limit),
+        };
+        let is_own = self.seat.is_some() && (target == 0 || target == std::process::id());
+        // Afterwards the kernel would refuse even the buffers that sharing the memory needs.
+        if is_own && resource as u32 == RLIMIT_DATA && memory::read(new_limit).is_ok_and(memory::is_low_limit)
+        {
+            cpu::block_signals()?;
+            self.process.share_memory_early();
+        }
+        let was_limited = memory::is_limited();
+        let result = calls::pass_on(request, &self.process.executable.link);
+        if memory::is_limited() && !was_limited {
+            report::warn(
+                "RLIMIT_AS and RLIMIT_DATA do not bound the program's allocations, but can make its threads \
+                 and system calls fail; limit the cluster's memory= instead",
+            );
+        }
+        self.change_space(request, Space::grow_stack).and(result)
     }
 
     /// Opens a replacement for a file in which the kernel would describe this executable or this machine, or
@@ -215,7 +229,7 @@ impl Thread {
             File::open(&self.process.executable.link).map(|file| file.into_raw_fd() as usize)
         } else if procfs::names(&path, "maps") {
             let space = lock(&self.process.space);
-            procfs::open_maps(|address| space.source(address))
+            procfs::open_maps(|mapping| space.regions(mapping))
         } else if procfs::names(&path, "auxv") {
             procfs::open_auxv()
         } else if self.process.has_virtual_cpus() {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::io::{Errno, FdFlags, Result, fcntl_setfd};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::Resource;
 use scifs_client::sys::duplicate_at_high_number;
 use scifs_spread_abi::{SETTINGS_VARIABLE, Settings};
 
@@ -76,9 +76,7 @@ impl Thread {
             }
             Err(error) => return stays(&error),
         }
-        let is_limited =
-            |resource| getrlimit(resource).current.is_some_and(|it| it <= memory::shared().bytes() as u64);
-        if is_limited(Resource::Fsize) || is_limited(Resource::As) {
+        if memory::has_low_limit(Resource::Fsize) || memory::has_low_limit(Resource::As) {
             return stays(&"`ulimit -f` or `ulimit -v` is too low");
         }
         fcntl_setfd(&file, FdFlags::empty())?;

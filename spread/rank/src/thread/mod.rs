@@ -16,6 +16,7 @@ use scifs_spread_abi::PAGE_BYTES;
 
 use crate::calls::{Buffer, Copies};
 use crate::cpu::{self, Call, Context, RESTART, Signal, Stop};
+use crate::memory::Stage;
 use crate::peers::{Peers, Pending};
 use crate::placement::Seat;
 use crate::process::Process;
@@ -71,6 +72,9 @@ impl Thread {
         let mut thread = Self::new(process, runner, context, signals);
         if process.seats.moves_first_thread() {
             process.start_placement();
+        }
+        if process.starts_shared() {
+            process.share_memory_early();
         }
         thread.take_seat(0);
         let status = thread.live();
@@ -143,6 +147,14 @@ impl Thread {
         let peers = self.peers().filter(|peers| !peers.is_closing());
         let destination = || seat.as_ref().filter(|_| peers.is_some()).map_or(0, |seat| seat.destination());
         let rank = destination();
+        let stage = Stage::current();
+        if rank != 0 && stage != Stage::Shared {
+            // A signal that has arrived is delivered first.
+            if cpu::block_signals().is_ok() {
+                self.process.share_memory();
+            }
+            return Reason::Stopped;
+        }
         self.go_to(rank);
         let has_to_move = || destination() != rank;
         match peers {
@@ -150,6 +162,11 @@ impl Thread {
             _ => match self.runner.run(&mut self.context, self.signals.mask, has_to_move) {
                 Stop::Prevented | Stop::Interrupted => Reason::Stopped,
                 Stop::Call => Reason::Call,
+                Stop::Fault(signal)
+                    if signal.is_page_fault() && stage.await_interfering_move(signal.address) =>
+                {
+                    Reason::Stopped
+                }
                 Stop::Fault(signal) => Reason::Fault(signal),
             },
         }

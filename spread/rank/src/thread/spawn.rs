@@ -64,6 +64,8 @@ impl Thread {
                 self.process.cpus.inherit(self.id(), child.id());
                 // The old value refers to what the child has forgotten.
                 std::mem::forget(std::mem::replace(self, child));
+                // This may fault at the end of a file, which the child survives only once it is attached.
+                lock(&self.process.space).make_private();
                 memory::write_optional(words[1], &self.id())?;
             } else {
                 memory::write_optional(words[0], &(id as u32))?;
@@ -119,12 +121,15 @@ impl Thread {
         memory::write_optional(pidfd_address, &pidfd).map(|()| id)
     }
 
-    /// Shared pages cannot be copied on write, so the child gets a copy of all of them at once.
+    /// The kernel copies private memory on write. It cannot do that for shared pages, so the child gets a copy
+    /// of all of those at once.
     fn fork(&self) -> Result<usize> {
-        let mut space = lock(&self.process.space);
-        let mut pause = Pause::begin(self.peers(), &space);
+        let space = lock(&self.process.space);
+        let mut pause = space.is_shared().then(|| Pause::begin(self.peers(), &space));
         let snapshots = memory::shared().snapshot();
-        pause.resume_other_ranks();
+        if let Some(pause) = &mut pause {
+            pause.resume_other_ranks();
+        }
         let forked = snapshots.and_then(|snapshots| Ok((self.fork_with_locks()?, snapshots)));
         drop(pause);
         let (id, snapshots) = forked.inspect_err(|errno| {
@@ -138,7 +143,6 @@ impl Thread {
             memory::shared().replace_by(snapshots);
             report::leave_job(self.process.executable.file.as_raw_fd());
             memory::board().is_spread.store(false, SeqCst);
-            space.protect_again();
         }
         Ok(id)
     }

@@ -5,7 +5,7 @@ use rustix::io::{Errno, Result};
 use super::Thread;
 use crate::cpu::{Call, RESTART};
 use crate::futex::{self, Operation, Wait, Wake};
-use crate::memory;
+use crate::memory::{self, Stage};
 
 /// The kernel's limit on the length of a list of robust mutexes.
 const ROBUST_MUTEXES_MAX: usize = 2048;
@@ -16,13 +16,13 @@ fn owner(word: u32) -> u32 {
 }
 
 impl Thread {
-    /// Returns whether other ranks may use this thread's futexes. That includes the child of a vfork.
-    fn shares_futexes(&self) -> bool {
-        self.peers().is_some() || memory::shared().is_on_cluster()
+    /// Returns whether other ranks may come to use this process's futexes, even while a thread sleeps.
+    fn shares_futexes() -> bool {
+        Stage::current() >= Stage::HeaderShared
     }
 
     pub(super) fn futex(&self, call: Call) -> Result<usize> {
-        if !self.shares_futexes() {
+        if !Self::shares_futexes() {
             return futex::pass_on(call);
         }
         match Operation::of(call) {
@@ -37,7 +37,7 @@ impl Thread {
 
     fn wake(&self, wake: Wake) -> u32 {
         let woken = wake.perform();
-        let rest = wake.after(woken).filter(|_| self.shares_futexes());
+        let rest = wake.after(woken).filter(|_| Self::shares_futexes());
         woken + rest.map_or(0, |rest| self.process.wake(rest, 0))
     }
 
@@ -51,7 +51,7 @@ impl Thread {
     fn perform_rare_futex(&self, call: Call) -> Result<usize> {
         let [word, operation, count, second_count, second_word, _] = call.arguments;
         let wake_elsewhere = |word, count: u32| {
-            let is_needed = count > 0 && memory::is_shared(word);
+            let is_needed = count > 0 && memory::is_shareable(word);
             if is_needed { self.process.wake(Wake::any(word, count.min(ALL)), 0) as usize } else { 0 }
         };
         match operation as i32 & libc::FUTEX_CMD_MASK {
@@ -65,7 +65,7 @@ impl Thread {
             libc::FUTEX_WAKE_OP => {
                 Ok(futex::pass_on(call)? + wake_elsewhere(word, ALL) + wake_elsewhere(second_word, ALL))
             }
-            _ if !memory::is_shared(word) => futex::pass_on(call),
+            _ if !memory::is_shareable(word) => futex::pass_on(call),
             libc::FUTEX_LOCK_PI | libc::FUTEX_LOCK_PI2 | libc::FUTEX_TRYLOCK_PI => self.lock_owned(call),
             libc::FUTEX_UNLOCK_PI => self.unlock_owned(word),
             libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI => Err(Errno::NOSYS),
@@ -110,7 +110,7 @@ impl Thread {
     }
 
     fn wake_one(&self, word: usize) {
-        if memory::is_shared(word) {
+        if memory::is_shareable(word) {
             self.wake(Wake::any(word, 1));
         } else {
             // Like the kernel, this ignores an invalid address.

@@ -2,6 +2,7 @@
 
 mod fixture;
 mod hosts;
+mod private;
 mod threads;
 
 use std::io::Write;
