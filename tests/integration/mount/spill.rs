@@ -123,6 +123,19 @@ fn spilled_pages_are_coherent_on_all_paths_and_nodes() {
 
 #[test]
 fn lazy_writes_reach_spilled_copies() {
+    // A test cannot choose the pages that reclaim spills. Every attempt checks the data, and one must have
+    // found the copies on the disk.
+    const ATTEMPTS_MAX: usize = 15;
+    for _ in 0..ATTEMPTS_MAX {
+        if check_lazy_writes_under_pressure() {
+            return;
+        }
+    }
+    panic!("the copies were not spilled");
+}
+
+/// Returns whether the writes have reached copies that were spilled.
+fn check_lazy_writes_under_pressure() -> bool {
     let sandbox = Sandbox::new("spill-lazy");
     let pages = 3 * NODE_PAGES;
     let cluster = start(2, &sandbox.mkdir("spill"), "consistency=lazy");
@@ -149,8 +162,9 @@ fn lazy_writes_reach_spilled_copies() {
     let before = pages_read(&cluster, 0);
     writer.run("store_all file 0 64 2");
     writer.run("fsync file");
-    assert!(pages_read(&cluster, 0) > before, "the copies were not spilled");
+    let were_spilled = pages_read(&cluster, 0) > before;
     check(&cluster, 0, "file", 64, 2);
+    were_spilled
 }
 
 #[test]
