@@ -24,7 +24,7 @@ run_jobs() {
         scifs doctor --hosts bob
         scifs spread --hosts bob -- nproc > output
         grep -x $((2 * $(nproc))) output
-        scifs spread --hosts bob --distribute remote -- xz -T2 -c /tmp/primes.c > primes.c.xz
+        scifs spread --hosts bob --distribute remote-threads -- xz -T2 -c /tmp/primes.c > primes.c.xz
         xz -dc primes.c.xz | cmp /tmp/primes.c -
         scifs java --hosts bob -cp /tmp Primes > output
         grep -x "148933 primes, found by 2 JVMs" output'

@@ -1,5 +1,6 @@
 /* Checks that system calls read and write exactly the memory that they do natively. Each scenario runs on the
- * main thread, and then on a remote one. The output must be that of a native run. */
+ * main thread, and then on a remote one. Without OpenMP, it runs in a process that is away. The output must
+ * be that of a native run. */
 #include "scenario.h"
 
 #include <fcntl.h>
@@ -336,10 +337,12 @@ static void unknown_calls_fail(void) {
     SHOW(prctl(12345, page));
 }
 
+#ifdef _OPENMP
 static void on_both_threads(void (*function)(void)) {
     function();
     on_remote_thread(function);
 }
+#endif
 
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
@@ -350,5 +353,9 @@ int main(int, char **argv) {
         SCENARIO(large_writes_are_not_mixed), SCENARIO(large_writes_finish_despite_a_timer),
         SCENARIO(only_private_futexes_need_no_memory), SCENARIO(unknown_calls_fail),
     };
+#ifdef _OPENMP
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
+#else
+    return run_scenarios(argv, scenarios, COUNT(scenarios), in_remote_child);
+#endif
 }

@@ -1,4 +1,5 @@
-/* Ways in which a remote thread ends a job, or waits for its end. Run one scenario at a time. */
+/* Ways in which a remote thread ends a job, or waits for its end. Without OpenMP, the whole process is away.
+ * Run one scenario at a time. */
 #include "scenario.h"
 
 #include <signal.h>
@@ -65,5 +66,9 @@ int main(int, char **argv) {
         SCENARIO(echo_and_exit), SCENARIO(wait_for_signals), SCENARIO(store_to_null), SCENARIO(call_abort),
         SCENARIO(overflow_stack), SCENARIO(exhaust_memory), SCENARIO(store_after_unmapping),
     };
+#ifdef _OPENMP
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
+#else
+    return run_scenarios(argv, scenarios, COUNT(scenarios), after_departure);
+#endif
 }

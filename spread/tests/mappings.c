@@ -1,4 +1,5 @@
-/* mmap(2) and its relatives, called by a remote thread. Without OpenMP, the main thread calls them. */
+/* mmap(2) and its relatives, called by a remote thread. Without OpenMP, the main thread calls them, and with
+ * AWAY it does so once its process has left rank 0. */
 #include "scenario.h"
 
 #include <fcntl.h>
@@ -145,6 +146,8 @@ int main(int, char **argv) {
     };
 #ifdef _OPENMP
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
+#elif defined(AWAY)
+    return run_scenarios(argv, scenarios, COUNT(scenarios), after_departure);
 #else
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
 #endif

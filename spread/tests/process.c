@@ -1,5 +1,5 @@
 /* Checks that the ranks behave as one process. Each scenario runs on the main thread, and then on a remote
- * one. The output must be that of a native run. */
+ * one. Without OpenMP, it runs in a process that is away. The output must be that of a native run. */
 #include "scenario.h"
 
 #include <dlfcn.h>
@@ -167,11 +167,17 @@ static void cpu_time(void) {
     }
 }
 
+#ifdef _OPENMP
+#define LIBRARY "/libgomp.so"
+#else
+#define LIBRARY "/libc.so"
+#endif
+
 static void own_files_in_proc(void) {
     static char text[64 << 10];
     CHECK(realpath("/proc/self/exe", text) && strcmp(strrchr(text, '/'), "/process") == 0);
     FILE *maps = fopen("/proc/self/maps", "r");
-    CHECK(fread(text, 1, sizeof text - 1, maps) > 0 && strstr(text, "/libgomp.so"));
+    CHECK(fread(text, 1, sizeof text - 1, maps) > 0 && strstr(text, LIBRARY));
     CHECK(write(fileno(maps), "", 1) == -1 && errno == EBADF);
     fclose(maps);
     /* The vDSO of rank 0 must stay hidden, because other ranks lack it. */
@@ -281,12 +287,6 @@ static void signal_stack_disarms_itself(void) {
     CHECK(after.ss_sp == stack.ss_sp && after.ss_flags == AUTODISARM);
 }
 
-static int status_of(pid_t child) {
-    int status;
-    CHECK(waitpid(child, &status, 0) == child);
-    return status;
-}
-
 static char *stack_floor;
 
 /* This leaves room for its own calls, but not for another frame. */
@@ -309,7 +309,7 @@ static void signal_frame_stays_within_its_stack(void) {
         syscall(SYS_tkill, gettid(), SIGUSR1);
         _exit(0);
     }
-    CHECK(WTERMSIG(status_of(child)) == SIGSEGV);
+    CHECK(WTERMSIG(wait_for_child(child)) == SIGSEGV);
 }
 
 /* SciFS warns of mlock. */
@@ -321,7 +321,7 @@ static void warnings_stay_out_of_data(void) {
         mlock(&file, sizeof file);
         _exit(0);
     }
-    CHECK(status_of(child) == 0 && lseek(file, 0, SEEK_END) == 0);
+    CHECK(wait_for_child(child) == 0 && lseek(file, 0, SEEK_END) == 0);
 }
 
 static void thread_pointer_changes_without_a_call(void) {
@@ -343,10 +343,12 @@ static void coarse_clocks_never_run_backwards(void) {
     }
 }
 
+#ifdef _OPENMP
 static void on_both_threads(void (*function)(void)) {
     function();
     on_remote_thread(function);
 }
+#endif
 
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
@@ -359,5 +361,9 @@ int main(int, char **argv) {
         SCENARIO(signal_frame_stays_within_its_stack), SCENARIO(warnings_stay_out_of_data),
         SCENARIO(thread_pointer_changes_without_a_call),
     };
+#ifdef _OPENMP
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
+#else
+    return run_scenarios(argv, scenarios, COUNT(scenarios), in_remote_child);
+#endif
 }

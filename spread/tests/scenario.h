@@ -12,6 +12,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
+#include <sys/wait.h>
 #include <unistd.h>
 #ifdef _OPENMP
 #include <omp.h>
@@ -36,21 +38,82 @@ static inline void check(bool holds, const char *condition, const char *file, in
 
 static inline bool is_native(void) { return getenv("NATIVE") != NULL; }
 
-/* Returns the PID of the rank on which the thread is running, through LOCAL_GATE of spread/abi. */
-static inline long local_pid(void) {
-    if (is_native()) return getpid();
-    long result = SYS_getpid;
+/* Calls the kernel of the rank on which the thread is running, through LOCAL_GATE of spread/abi. */
+static inline long call_locally(long number, long first, long second) {
+    if (is_native()) return syscall(number, first, second);
+    long result = number;
     /* The return address must not overwrite the red zone. */
     __asm__ volatile("sub $128, %%rsp; call *%1; add $128, %%rsp"
                      : "+a"(result)
-                     : "r"(0x500000000010)
+                     : "r"(0x500000000010), "D"(first), "S"(second)
                      : "rcx", "r11", "cc", "memory");
     return result;
 }
 
+/* Returns the PID of the rank on which the thread is running. */
+static inline long local_pid(void) { return call_locally(SYS_getpid, 0, 0); }
+
 static inline bool is_remote(void) { return local_pid() != getpid(); }
 
 static inline void on_main_thread(void (*function)(void)) { function(); }
+
+/* Uses the CPU for about a tenth of a millisecond. */
+static inline void compute_briefly(void) {
+    unsigned long state = 1;
+    for (int step = 0; step < 100000; step++) {
+        state = state * 6364136223846793005 + 1;
+        __asm__ volatile("" : "+r"(state));
+    }
+}
+
+/* Computes until the thread runs in another process than the one with this PID. */
+static inline void compute_until_gone_from(long pid) {
+    while (!is_native() && local_pid() == pid) compute_briefly();
+}
+
+static inline void await_departure(void) { compute_until_gone_from(getpid()); }
+
+/* A process stays on rank 0 while it has a timer for its CPU time. Its children do not inherit the timer. */
+static inline void stay_on_rank_0(void) {
+    const struct itimerval in_an_hour = {{0, 0}, {3600, 0}};
+    CHECK(setitimer(ITIMER_VIRTUAL, &in_an_hour, NULL) == 0);
+    compute_briefly();
+    CHECK(!is_remote());
+}
+
+static inline pid_t start_child(void (*function)(void)) {
+    fflush(stdout);
+    pid_t child = fork();
+    CHECK(child >= 0);
+    if (child > 0) return child;
+    function();
+    fflush(stdout);
+    _exit(0);
+}
+
+static inline int wait_for_child(pid_t child) {
+    int status;
+    while (waitpid(child, &status, 0) != child) CHECK(errno == EINTR);
+    return status;
+}
+
+/* This runner and the next are for `--distribute remote` and `random`, which move whole processes. */
+static inline void after_departure(void (*function)(void)) {
+    await_departure();
+    function();
+}
+
+/* Unlike the job's first process, a child stays whole when it creates threads. */
+static inline void in_remote_child(void (*function)(void)) {
+    pid_t child = fork();
+    CHECK(child >= 0);
+    if (child == 0) {
+        after_departure(function);
+        fflush(stdout);
+        _exit(0);
+    }
+    CHECK(wait_for_child(child) == 0);
+}
 
 #ifdef _OPENMP
 static inline bool is_last_thread(void) { return omp_get_thread_num() == omp_get_num_threads() - 1; }

@@ -1,5 +1,5 @@
-/* Threads that use locks, signals, mappings and fork while `--distribute random` moves them. Each scenario is
- * repeated until its threads have seen as many moves as the variable MOVES says. */
+/* Threads that use locks, signals, mappings and fork while `--distribute random-threads` moves them. Each
+ * scenario is repeated until its threads have seen as many moves as the variable MOVES says. */
 #include "scenario.h"
 
 #include <fenv.h>

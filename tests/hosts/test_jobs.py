@@ -1,5 +1,6 @@
 """Jobs with --hosts, and all the ways in which they end. bob has other IDs than alice."""
 
+import contextlib
 import os
 import select
 import shutil
@@ -15,6 +16,11 @@ TEAM = f"scifs spread {HOSTS} --threads 1 --distribute always -- ./team"
 EVERYWHERE = f"scifs with-cluster {HOSTS} --"
 BANNER = "scifs: 3 hosts over TCP (eth0, 10.77.0.1)\n"
 FAILED = 32
+PYTHON = "/usr/bin/python3"
+MAKEFILE = """\
+sum: $(patsubst %.c,%.o,$(wildcard *.c))
+\t$(CC) -o $@ $(sort $^)
+"""
 
 
 def start_team(hosts):
@@ -27,9 +33,54 @@ def is_stopped(pid):
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T")
 
 
+@pytest.fixture
+def bare_hosts(hosts):
+    """Return hosts of which only h0 has make, the compiler and Python."""
+    programs = [Path("/usr/bin", name).resolve() for name in ["make", "cc", "as", "ld", "python3"]]
+    directories = [Path("/usr/include"), Path("/usr/lib/gcc"), *Path("/usr/lib").glob("python3*")]
+    mounts = {path: "--bind /dev/null" for path in programs} | {path: "-t tmpfs none" for path in directories}
+    with contextlib.ExitStack() as cleanup:
+        for host in [1, 2]:
+            for path, source in mounts.items():
+                hosts.as_root(host, f"mount --no-mtab {source} {path}")
+                cleanup.callback(hosts.as_root, host, f"umount --no-mtab --lazy {path}")
+        yield hosts
+
+
 def test_an_openmp_program_has_the_pipes_and_the_exit_code(hosts):
     text = "line\n" * 50_000
     assert hosts.run(f"{TEAM} filter", 7, text) == ("3 ranks\n" + text, BANNER)
+
+
+def test_make_compiles_on_hosts_that_have_no_compiler(bare_hosts):
+    project = bare_hosts.path(0, "project")
+    bare_hosts.run("mkdir project")
+    (project / "Makefile").write_text(MAKEFILE)
+    parts = [f"part{number}" for number in range(3)]
+    for part in parts:
+        source = f'#include <stdio.h>\nint {part}(void) {{ return puts("{part}"); }}\n'
+        (project / f"{part}.c").write_text(source)
+    calls = "".join(f"int {part}(void); {part}(); " for part in parts)
+    (project / "main.c").write_text(f"int main(void) {{ {calls}}}\n")
+    make = "make --silent -j3 CFLAGS=-O2"
+    report = "./sum && sha256sum sum *.o && rm sum *.o"
+    native, _ = bare_hosts.run(f"cd project && {make} && {report}")
+
+    spread = f"scifs spread {HOSTS} --distribute remote -- env LD_PRELOAD=$HOME/where.so AWAY_LOG=away"
+    assert bare_hosts.run(f"cd project && {spread} {make} && {report}")[0] == native
+    away = (project / "away").read_text().split()
+    assert [away.count(program) for program in ["cc1", "as", "ld"]] == [len(parts) + 1, len(parts) + 1, 1]
+    shutil.rmtree(project)
+
+
+# Under timeout(1), Python is not the job's first process, so it moves as a whole with its threads.
+@pytest.mark.parametrize("placement", ["--threads 1 --", f"--distribute remote -- timeout {TIMEOUT}"])
+@pytest.mark.parametrize("library", ["multiprocessing", "joblib"])
+def test_python_workers_run_on_hosts_that_have_no_python(bare_hosts, library, placement):
+    program = f"{PYTHON} workers.py {library}"
+    native, _ = bare_hosts.run(f"NATIVE=1 {program}")
+    assert native
+    assert bare_hosts.run(f"scifs spread {HOSTS} {placement} {program}")[0] == native
 
 
 def test_a_java_program_finds_a_jdk_on_each_host(hosts):

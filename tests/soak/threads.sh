@@ -13,4 +13,4 @@ fi
 
 # On a busy machine nothing gains, so without --distribute the threads would return to rank 0.
 job spread ${#mounts[@]} --threads 2 --distribute always -- "${xz[@]}" | cmp xz.expected -
-job spread 2 --threads 2 --distribute remote -- sh -c "$pipeline" | cmp pipeline.expected -
+job spread 2 --threads 2 --distribute remote-threads -- sh -c "$pipeline" | cmp pipeline.expected -

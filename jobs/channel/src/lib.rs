@@ -184,6 +184,11 @@ impl<S: Borrow<TcpStream>> Receiver<S> {
         }
     }
 
+    /// Returns whether some of the next message has been read already, so that poll(2) would not show it.
+    pub fn has_buffered_data(&self) -> bool {
+        !self.reader.buffer().is_empty()
+    }
+
     fn receive_record(&mut self) -> io::Result<Vec<u8>> {
         let mut length = [0; size_of::<u16>()];
         self.reader.read_exact(&mut length)?;

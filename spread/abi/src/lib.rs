@@ -50,7 +50,17 @@ pub struct Settings {
     pub stack_limit: Option<u64>,
     /// The file that execve(2) has named. The caller's parent may rename or remove it once that call is over.
     pub program_file: Option<i32>,
+    pub legacy: Legacy,
     pub options: Options,
+}
+
+/// What a process has done before its last execve(2).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Legacy {
+    /// The descriptors that it has opened itself, and has shared with no other process.
+    pub private_files: Vec<i32>,
+    /// It may hold POSIX locks.
+    pub uses_record_locks: bool,
 }
 
 impl Settings {
@@ -74,6 +84,22 @@ pub struct Cluster {
     pub memory_bytes: u64,
     /// When the job started, in nanoseconds of `CLOCK_MONOTONIC`.
     pub started: i64,
+    pub descriptors: JobDescriptors,
+}
+
+/// The descriptors that all processes of a job inherit on rank 0.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct JobDescriptors {
+    /// The table through which they place themselves.
+    pub table: i32,
+    /// An instance of inotify, unless the user had none left.
+    pub watcher: Option<i32>,
+}
+
+impl JobDescriptors {
+    pub fn all(self) -> impl Iterator<Item = i32> {
+        [self.table].into_iter().chain(self.watcher)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -93,7 +119,7 @@ impl Options {
     }
 }
 
-/// When threads run on other ranks than 0.
+/// When processes and threads run on other ranks than 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Distribution {
     /// While the program gains from that.
@@ -101,10 +127,14 @@ pub enum Distribution {
     /// The threads are divided evenly as they are created.
     Always,
     Never,
-    /// Even the main thread runs elsewhere.
+    /// Every process runs elsewhere. Once the first has threads, it works like [`Self::RemoteThreads`].
     Remote,
-    /// All threads keep moving at random.
+    /// All processes keep moving at random. Once the first has threads, it works like [`Self::RandomThreads`].
     Random,
+    /// The memory is shared from the start, and even the main thread runs elsewhere. No process moves whole.
+    RemoteThreads,
+    /// The same, but all threads keep moving at random.
+    RandomThreads,
 }
 
 /// The numbers of the system calls with which the library talks to the rank. Linux has none of them.
@@ -164,6 +194,8 @@ pub struct Machine {
     pub home_cpus: AtomicU32,
     /// The program keeps its own OpenMP runtime, to which the library's `GOMP_parallel` must pass its calls.
     pub has_own_openmp: AtomicBool,
+    /// The user has set `OMP_NUM_THREADS`, and not a program that starts one worker for each CPU.
+    pub has_thread_count: AtomicBool,
     /// The threads of each rank, followed by zeros.
     pub threads: [AtomicU32; RANKS_MAX],
 }

@@ -1,4 +1,4 @@
-//! `scifs spread`: runs the threads of one program on several nodes.
+//! `scifs spread`: runs the processes and threads of one program on several nodes.
 //!
 //! [`scifs_jobs::runtime`] runs the job. This crate checks the command, and describes the ranks to it.
 
@@ -20,16 +20,16 @@ use scifs_jobs::runtime::{self, Job, Rank, Runtime};
 use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters};
 use scifs_spread_abi::{
-    Distribution, KEY_BYTES, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes,
+    Distribution, KEY_BYTES, Legacy, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes,
 };
 use serde::{Deserialize, Serialize};
 
-/// Run the threads of any program on several machines
+/// Run the processes and threads of any program on several machines
 ///
-/// The program needs no changes, and may use pthreads, C++, Rust or OpenMP. It sees the CPUs of all ranks,
-/// but remains one process: rank 0 has the files and the standard streams, receives the signals, and exits
-/// with the program's exit code. Threads move to other ranks when rank 0 is busy, and return if that loses
-/// time. If a rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
+/// The program needs no changes, and may use processes, pthreads or OpenMP. It sees the CPUs of all ranks,
+/// but only one machine: rank 0 has the files and the standard streams, receives the signals, and exits with
+/// the program's exit code. Processes and threads move to other ranks when rank 0 is busy, and return if that
+/// loses time. If a rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
 ///
 /// With --hosts, this machine is rank 0, and ssh starts one more rank on each of the others. They need neither
 /// SciFS nor the program.
@@ -53,8 +53,9 @@ pub struct Args {
     /// The CPUs that each rank contributes (default: all that it may use)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     threads: Option<u32>,
-    /// When threads run on other ranks: auto (while that gains), always or never. For tests, remote keeps all
-    /// threads off rank 0, and random keeps moving them
+    /// When work runs on other ranks: auto (while that gains), always (threads at once) or never. For tests,
+    /// remote keeps all processes and threads off rank 0, and random keeps moving them; remote-threads and
+    /// random-threads do that through shared memory, even with a single thread
     #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = parse_distribution)]
     distribute: Distribution,
     /// End with a report on the standard error of rank 0: where the time went, and the data for which
@@ -73,6 +74,7 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   scifs spread --hosts bob,alice@carol -- xz -T0 backup.tar
+  scifs spread --hosts bob,carol -- make -j96
   scifs spread --nodes 2 --threads 4 --profile -- ./solver
   srun -N 8 scifs with-cluster -- scifs spread -- ./solver
   mpirun -n 8 scifs spread --mount /dsm -- ./solver
@@ -85,7 +87,9 @@ fn parse_distribution(text: &str) -> Result<Distribution, &'static str> {
         "never" => Ok(Distribution::Never),
         "remote" => Ok(Distribution::Remote),
         "random" => Ok(Distribution::Random),
-        _ => Err("use auto, always, never, remote or random"),
+        "remote-threads" => Ok(Distribution::RemoteThreads),
+        "random-threads" => Ok(Distribution::RandomThreads),
+        _ => Err("use auto, always, never, remote, random, remote-threads or random-threads"),
     }
 }
 
@@ -159,6 +163,7 @@ impl Runtime for Spread {
             cluster: None,
             stack_limit: None,
             program_file: None,
+            legacy: Legacy::default(),
             options: self.options.clone(),
         };
         let mut command = Command::new(&self.executable);

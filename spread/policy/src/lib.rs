@@ -4,6 +4,7 @@
 //! It reads no clock, and all of its times are in seconds.
 
 mod balancer;
+mod job;
 mod ledger;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::Balancer;
+pub use crate::job::{Decision, Loads, Placement, ProcessSample};
 use crate::ledger::{Ledger, Verdict};
 
 /// A rank is overloaded if its load exceeds its CPUs by this much. A move must reduce the imbalance as much.

@@ -78,7 +78,8 @@ impl Environment {
         let threads_by_level: Vec<_> =
             variable("OMP_NUM_THREADS", |text| text.split(',').map(positive).collect()).unwrap_or_default();
         let threads = threads_by_level.first().copied().unwrap_or(ranks.len());
-        if threads < ranks.len() && ranks.get(threads - 1) != ranks.last() {
+        let is_users_choice = sys::board().machine.has_thread_count.load(Relaxed);
+        if is_users_choice && threads < ranks.len() && ranks.get(threads - 1) != ranks.last() {
             sys::warn(&format!(
                 "OMP_NUM_THREADS={threads} applies to the whole job, so some ranks stay idle; unset it, and \
                  use --threads for the threads of each rank"

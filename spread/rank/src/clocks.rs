@@ -6,7 +6,8 @@
 //!
 //! A page can bring a later time than the estimate, which another thread has read. The daemon therefore counts
 //! the *arrivals* of pages. After one, the estimate is not used until rank 0 has sent newer readings. Ranks
-//! that share a node see each other's stores without an arrival, so they always ask rank 0.
+//! that share a node see each other's stores without an arrival, so they always ask rank 0. So does a worker
+//! with the copy of a shared mapping.
 //!
 //! The kernel stamps files with its *coarse* clock, which lags by an unknown time. An estimate could be ahead of
 //! it, so the program gets only values that rank 0 has read.
@@ -115,10 +116,14 @@ impl Follower {
 static ARRIVALS: OnceLock<&AtomicU64> = OnceLock::new();
 /// The count of those arrivals that have preceded the readings behind the estimates.
 static COVERED_ARRIVALS: AtomicU64 = AtomicU64::new(0);
-static SHARES_NODE: AtomicBool = AtomicBool::new(false);
+static IS_DISTRUSTED: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn distrust_estimates() {
-    SHARES_NODE.store(true, SeqCst);
+    IS_DISTRUSTED.store(true, SeqCst);
+}
+
+pub(crate) fn are_estimates_distrusted() -> bool {
+    IS_DISTRUSTED.load(SeqCst)
 }
 
 pub(crate) fn watch_arrivals(count: &'static AtomicU64) {
@@ -132,6 +137,17 @@ pub(crate) fn arrivals() -> u64 {
 /// Records that the follower has readings which rank 0 has taken after this many arrivals.
 pub(crate) fn cover(arrivals: u64) {
     COVERED_ARRIVALS.fetch_max(arrivals, SeqCst);
+}
+
+/// Whether the program has used an estimate since rank 0 last sent it a thread.
+static HAS_BEEN_READ: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn has_been_read() -> bool {
+    HAS_BEEN_READ.load(SeqCst)
+}
+
+pub(crate) fn forget_readings() {
+    HAS_BEEN_READ.store(false, SeqCst);
 }
 
 /// Tells the vDSO to ask rank 0.
@@ -148,7 +164,7 @@ pub(crate) extern "C" fn read_for_program(clock: i64) -> i64 {
     if VERSION.load(SeqCst) == 0 {
         return if is_coarse { read(ClockId::RealtimeCoarse) } else { estimate(clock as i32) };
     }
-    let is_covered = !SHARES_NODE.load(SeqCst) && arrivals() <= COVERED_ARRIVALS.load(SeqCst);
+    let is_covered = !IS_DISTRUSTED.load(SeqCst) && arrivals() <= COVERED_ARRIVALS.load(SeqCst);
     if clock == WHOLE_SECONDS {
         let reading = COARSE.load(SeqCst);
         let is_current = estimate(libc::CLOCK_REALTIME) / SECOND == reading / SECOND;
@@ -171,6 +187,10 @@ pub(crate) fn estimate(clock: i32) -> i64 {
         let version = VERSION.load(SeqCst);
         if version == 0 {
             return read(CLOCKS[index]);
+        }
+        // Threads that only read the flag share its cache line.
+        if !has_been_read() {
+            HAS_BEEN_READ.store(true, SeqCst);
         }
         let [offset, floor] = &PUBLISHED[index];
         let time = Estimate { offset: offset.load(SeqCst), floor: floor.load(SeqCst) }.at(now());

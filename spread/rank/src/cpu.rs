@@ -24,12 +24,16 @@ use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
 use crate::report::{self, OrFail};
+use crate::robust::RobustList;
 use crate::{clocks, memory};
 
 /// The signal that makes a thread leave the program, so that it can be moved or paused. Each libc reserves it
 /// and keeps it out of the program's signal sets. [`KICK_MARK`] tells a kick from libc's own use.
 pub(crate) const KICK: i32 = 33;
 const KICK_MARK: i32 = 0x5c1f5;
+/// The clock of the calling thread's user time, which is the kernel's `MAKE_THREAD_CPUCLOCK(0, CPUCLOCK_VIRT)`.
+const OWN_USER_CLOCK: i32 = !0 << 3 | 5;
+pub(crate) const F_SETSIG: i32 = 10;
 pub(crate) const SIGNAL_MAX: i32 = 64;
 /// The error of a system call that must be repeated after a signal's handler, as in the kernel.
 pub(crate) const RESTART: Errno = Errno::from_raw_os_error(512);
@@ -162,6 +166,21 @@ impl Signal {
         self.number == KICK && self.code == libc::SI_QUEUE && self.errno == KICK_MARK
     }
 
+    fn is_tick(&self) -> bool {
+        self.number == KICK && self.code == libc::SI_TIMER && self.rest[0] == KICK_MARK as u64
+    }
+
+    /// This runtime holds a lease only for a moment, and so need not be told to return it.
+    fn is_broken_lease(&self) -> bool {
+        const POLL_MSG: i32 = 3;
+        self.number == KICK && self.code == POLL_MSG
+    }
+
+    /// Returns whether a mapping had no page for `address`.
+    pub(crate) fn is_missing_page(&self) -> bool {
+        self.number == libc::SIGBUS && self.code == libc::BUS_ADRERR
+    }
+
     /// Ends the job if the daemon could not supply a page.
     fn check_page(&self) {
         if self.number == libc::SIGBUS && self.is_fault() && memory::is_on_cluster(self.address) {
@@ -177,7 +196,11 @@ pub(crate) struct Context {
     /// The FS base.
     pub(crate) thread_pointer: usize,
     /// The floating-point state in the format of a signal frame. It is empty in the initial state.
+    #[serde(with = "serde_bytes")]
     pub(crate) floats: Vec<u8>,
+    /// The deadline of a call of futex(2) that starts over, so that a move does not extend its timeout.
+    pub(crate) deadline: Option<i64>,
+    pub(crate) robust_list: RobustList,
 }
 
 /// A system call.
@@ -255,6 +278,7 @@ pub(crate) struct Core {
     id: AtomicI32,
     /// The kernel's mask is not that of the program, but blocks all that it can.
     is_blocked: AtomicBool,
+    has_ticked: AtomicBool,
     /// Twice the nanoseconds in which the thread has been idle. While it is, this has its lowest bit set and
     /// is relative to the monotonic clock.
     idle: AtomicI64,
@@ -369,6 +393,12 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
         // SAFETY: the thread is within `scifs_enter`.
         unsafe { scifs_leave(signal, saved) }
     }
+    if signal.is_broken_lease() {
+        return;
+    }
+    if signal.is_tick() {
+        return on_tick(core, signal, saved);
+    }
     let Some(core) = core else { return pass_to_first_thread(signal) };
     if signal.is_kick() {
         core.pending.fetch_or(KICK_ARRIVED, SeqCst);
@@ -387,6 +417,22 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
     } else if (scifs_call_check as *const () as usize..label(scifs_call_end)).contains(rip) {
         *rip = label(scifs_call_abandon);
     }
+}
+
+/// A tick is not urgent, so it stops only a thread that is executing the program's own instructions.
+fn on_tick(core: Option<&Core>, signal: &Signal, saved: &UserContext) {
+    let Some(core) = core else { return };
+    core.has_ticked.store(true, Relaxed);
+    if saved.registers.rip < OWN_CODE_START {
+        core.is_blocked.store(true, Relaxed);
+        // SAFETY: the thread is within `scifs_enter`.
+        unsafe { scifs_leave(signal, saved) }
+    }
+}
+
+/// Returns whether the calling thread has had a tick since the last call of this.
+pub(crate) fn take_tick() -> bool {
+    core().has_ticked.swap(false, Relaxed)
 }
 
 /// Handles a signal that was sent to the process, and for which the kernel has chosen a helper.
@@ -717,6 +763,8 @@ pub(crate) enum Stop {
     Prevented,
     /// A kick or a stashed signal has interrupted it.
     Interrupted,
+    /// It has used the time of [`Cpu::start_ticks`].
+    Tick,
     Call,
     Fault(Signal),
 }
@@ -726,6 +774,7 @@ pub(crate) struct Cpu {
     core: Arc<Core>,
     signal_stack: Vec<u128>,
     floats: Box<Floats>,
+    timer: Option<i32>,
 }
 
 impl Cpu {
@@ -739,11 +788,12 @@ impl Cpu {
             state: OUTSIDE.into(),
             id: 0.into(),
             is_blocked: true.into(),
+            has_ticked: false.into(),
             idle: 0.into(),
             stash: [const { UnsafeCell::new(Signal::new(0)) }; _],
         };
         let signal_stack = Vec::with_capacity(SIGNAL_STACK_BYTES / size_of::<u128>());
-        Self { core: Arc::new(core), signal_stack, floats: Box::new(Floats::new_zeroed()) }
+        Self { core: Arc::new(core), signal_stack, floats: Box::new(Floats::new_zeroed()), timer: None }
     }
 
     pub(crate) fn core(&self) -> &Arc<Core> {
@@ -763,6 +813,23 @@ impl Cpu {
         Call::new(libc::SYS_prctl, &[PR_SET_SYSCALL_USER_DISPATCH, 1, LOCAL_GATE, usize::MAX - LOCAL_GATE])
             .make()
             .or_fail("intercept system calls, which needs syscall user dispatch (Linux 5.11)");
+    }
+
+    /// Stops the calling thread whenever it has used so much more user time. That clock advances when the
+    /// kernel's timer interrupts user code, so a tick does not interrupt a system call.
+    pub(crate) fn start_ticks(&mut self, nanos: i64) {
+        let mut event = [0_i32; size_of::<libc::sigevent>() / size_of::<i32>()];
+        event[..5].copy_from_slice(&[KICK_MARK, 0, KICK, libc::SIGEV_THREAD_ID, self.core.id()]);
+        let mut timer = 0_i32;
+        let arguments = [OWN_USER_CLOCK as usize, event.as_ptr() as usize, &raw mut timer as usize];
+        if Call::new(libc::SYS_timer_create, &arguments).make().is_err() {
+            return report::warn("a process can move only when it makes a system call; raise `ulimit -i`");
+        }
+        self.timer = Some(timer);
+        let setting = [[nanos / clocks::SECOND, nanos % clocks::SECOND]; 2];
+        Call::new(libc::SYS_timer_settime, &[timer as usize, 0, setting.as_ptr() as usize])
+            .make()
+            .or_fail("start a timer");
     }
 
     /// Runs the program with a signal mask, unless `should_stop` is true.
@@ -806,6 +873,7 @@ impl Cpu {
         context.thread_pointer = core.program_thread_pointer.load(Relaxed);
         match signal {
             None => Stop::Interrupted,
+            Some(signal) if signal.is_tick() => Stop::Tick,
             Some(signal) if signal.is_system_call() => {
                 if signal.is_foreign_call() {
                     context.registers.rax |= X32_SYSCALL_BIT;
@@ -823,6 +891,10 @@ impl Cpu {
 impl Drop for Cpu {
     fn drop(&mut self) {
         if own_core().is_some_and(|core| std::ptr::eq(core, &*self.core)) {
+            if let Some(timer) = self.timer {
+                // It fails only if the program has guessed the timer's number and deleted it.
+                let _ = Call::new(libc::SYS_timer_delete, &[timer as usize]).make();
+            }
             set_mask(!0);
             set_own_core(std::ptr::null());
         }

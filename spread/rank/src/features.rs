@@ -5,6 +5,7 @@
 //! approximations such as `rcpps`. All ranks must therefore have the same vendor and instructions.
 
 use std::arch::x86_64::{__cpuid_count, CpuidResult};
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -83,7 +84,13 @@ pub(crate) struct Processor {
 }
 
 impl Processor {
-    pub(crate) fn of_this_rank() -> Self {
+    /// A virtual machine traps CPUID, so the result is kept.
+    pub(crate) fn of_this_rank() -> &'static Self {
+        static OWN: OnceLock<Processor> = OnceLock::new();
+        OWN.get_or_init(Self::examine)
+    }
+
+    fn examine() -> Self {
         let mut features = Vec::new();
         for word in WORDS {
             let bits = (word.register)(cpuid(word.leaf));
@@ -121,7 +128,7 @@ mod tests {
 
     #[test]
     fn features_agree_with_those_that_the_standard_library_detects() {
-        let features = Processor::of_this_rank().features;
+        let features = Processor::examine().features;
         macro_rules! check {
             ($($ours:literal = $theirs:tt),*) => {$(
                 assert_eq!(features.contains(&$ours.into()), is_x86_feature_detected!($theirs), $ours);
@@ -135,7 +142,7 @@ mod tests {
 
     #[test]
     fn any_other_instruction_or_vendor_is_a_difference() {
-        let own = Processor::of_this_rank();
+        let own = Processor::examine();
         assert_eq!(own.difference_from(&own), None);
         let mut older = own.clone();
         older.features.retain(|name| name != "popcnt");

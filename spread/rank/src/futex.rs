@@ -16,7 +16,7 @@ use scifs_spread_abi::RANKS_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::clocks::{self, SECOND};
-use crate::cpu::Call;
+use crate::cpu::{Call, Context};
 use crate::lock;
 use crate::memory::{self, FUTEX_TABLE_WORDS};
 
@@ -115,6 +115,14 @@ impl Operation {
         }
     }
 
+    /// Does the same for the call of a thread, which may be resuming a wait.
+    pub(crate) fn of_thread(context: &mut Context) -> Self {
+        match (Self::of(context.call()), context.deadline.take()) {
+            (Self::Wait(wait), deadline @ Some(_)) => Self::Wait(Wait { deadline, ..wait }),
+            (operation, _) => operation,
+        }
+    }
+
     /// Does the same without looking at the word, which a woken thread may already have unmapped.
     pub(crate) fn parse(call: Call) -> Self {
         let [word, operation, value, timeout, _, bitset] = call.arguments;
@@ -141,6 +149,51 @@ impl Operation {
             libc::FUTEX_WAKE_BITSET if bitset as u32 != 0 => wake(bitset as u32),
             _ => Self::Other,
         }
+    }
+}
+
+/// Where a call has to be made while its process is away.
+pub(crate) enum Place {
+    /// It concerns only the private memory, of which it reads these addresses.
+    Worker { addresses: Vec<usize> },
+    /// It concerns only mappings of rank 0.
+    RankZero,
+    /// It needs the process on rank 0.
+    Home,
+}
+
+impl Place {
+    pub(crate) fn of(call: Call) -> Self {
+        let [word, operation, _, timeout, second_word, _] = call.arguments;
+        let is_private = operation as i32 & libc::FUTEX_PRIVATE_FLAG != 0;
+        let command = operation as i32 & libc::FUTEX_CMD_MASK;
+        let has_second_word = matches!(
+            command,
+            libc::FUTEX_REQUEUE
+                | libc::FUTEX_CMP_REQUEUE
+                | libc::FUTEX_WAKE_OP
+                | libc::FUTEX_WAIT_REQUEUE_PI
+                | libc::FUTEX_CMP_REQUEUE_PI
+        );
+        let is_moved = memory::is_shareable(word);
+        if has_second_word && memory::is_shareable(second_word) != is_moved {
+            return Self::Home;
+        }
+        let addresses = match command {
+            _ if !is_moved => return Self::RankZero,
+            // The kernel says what is wrong with these before it reads anything.
+            _ if !word.is_multiple_of(size_of::<u32>()) => vec![],
+            libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET if is_private => vec![],
+            libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => vec![word],
+            libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET if timeout == 0 => vec![word],
+            libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET if memory::is_shareable(timeout) => {
+                vec![word, timeout, timeout + size_of::<libc::timespec>() - 1]
+            }
+            libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE | libc::FUTEX_WAKE_OP => vec![word, second_word],
+            // Priority inheritance needs the kernel that knows the threads' IDs.
+            _ => return Self::Home,
+        };
+        Self::Worker { addresses }
     }
 }
 

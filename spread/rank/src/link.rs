@@ -2,16 +2,18 @@
 //! and its messages are in postcard's format.
 
 use std::borrow::Borrow;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use ring::digest::{Context, SHA256};
 use rustix::net::sockopt;
+use rustix::rand::{GetRandomFlags, getrandom};
 use scifs_channel::{GREETING_BYTES, Greeted, Protocol, Session};
 use scifs_spread_abi::KEY_BYTES;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::report;
 
@@ -26,13 +28,40 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A firewall may forget a connection that is idle while the program has a single thread.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// The first bytes of a connection, which tell the listener whom it is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Route(pub(crate) [u8; 16]);
+
+impl Route {
+    pub(crate) const NEW_WORKER: Self = Self([0; _]);
+
+    pub(crate) fn random() -> Option<Self> {
+        let mut route = Self::NEW_WORKER;
+        getrandom(&mut route.0, GetRandomFlags::empty()).ok().map(|_| route)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Key([u8; KEY_BYTES]);
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Key")
+    }
+}
 
 impl Key {
     pub(crate) fn read(job_file: &Path) -> io::Result<Self> {
         let mut key = [0; KEY_BYTES];
         std::fs::File::open(job_file)?.read_exact(&mut key).map(|()| Self(key))
+    }
+
+    /// Returns a key for another purpose.
+    pub(crate) fn derive(&self, purpose: &str) -> [u8; KEY_BYTES] {
+        let mut hash = Context::new(&SHA256);
+        hash.update(&self.0);
+        hash.update(purpose.as_bytes());
+        hash.finish().as_ref().try_into().expect("the hash has the length of a key")
     }
 
     /// Returns `None` unless the greeting is from a holder of the key.
@@ -49,10 +78,14 @@ pub(crate) struct Link {
 
 impl Link {
     /// Tries the addresses of a rank in turn, and returns the one that works. The error describes the first.
-    pub(crate) fn connect(addresses: &[SocketAddr], key: &Key) -> Result<(Self, SocketAddr), String> {
+    pub(crate) fn connect(
+        addresses: &[SocketAddr],
+        key: &Key,
+        route: Route,
+    ) -> Result<(Self, SocketAddr), String> {
         let mut first_error = None;
         for address in addresses {
-            match Self::connect_to(address, key) {
+            match Self::connect_to(address, key, route) {
                 Ok(link) => return Ok((link, *address)),
                 Err(error) => first_error = first_error.or(Some(format!("{address}: {error}"))),
             }
@@ -60,8 +93,10 @@ impl Link {
         Err(first_error.unwrap_or_else(|| "it has no address".into()))
     }
 
-    fn connect_to(address: &SocketAddr, key: &Key) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT)?;
+    fn connect_to(address: &SocketAddr, key: &Key, route: Route) -> io::Result<Self> {
+        let mut stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT)?;
+        stream.set_nodelay(true)?;
+        stream.write_all(&route.0)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let session = PROTOCOL.initiate(&stream, &key.0)?;
         Self::new(stream, session)
@@ -69,17 +104,21 @@ impl Link {
 
     pub(crate) fn answer(greeted: Greeted, stream: TcpStream) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
+        stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let session = greeted.answer(&stream)?;
         Self::new(stream, session)
     }
 
     fn new(stream: TcpStream, session: Session) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, IDLE_TIME_MAX)?;
-        let (sender, receiver) = session.split(Socket(report::keep(&stream).into()));
+        let (sender, receiver) = session.split(Socket(report::try_keep(&stream)?.into()));
         Ok(Self { sender: Sender(sender), receiver: Receiver(receiver) })
+    }
+
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.sender.0.stream()
     }
 
     /// Lets the other end be silent for any time. The launchers end all ranks if one fails.
@@ -123,6 +162,10 @@ impl Sender {
 pub(crate) struct Receiver(scifs_channel::Receiver<Socket>);
 
 impl Receiver {
+    pub(crate) fn has_buffered_data(&self) -> bool {
+        self.0.has_buffered_data()
+    }
+
     pub(crate) fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         postcard::from_bytes(&self.0.receive()?).map_err(io::Error::other)
     }

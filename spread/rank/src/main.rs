@@ -6,27 +6,32 @@
 //!
 //! | Layer | Modules |
 //! |---|---|
-//! | Rank 0 | `thread`, `process`, `placement`, `profile`, `peers`, `meetings`, `signals` |
-//! | Other ranks | `listener`, `remote` |
-//! | Between ranks | `wire`, `link`, `futex`, `features` |
-//! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `cpus`, `vdso` |
+//! | Rank 0 | `thread`, `process`, `moves`, `job`, `placement`, `profile`, `peer`, `peers`, `meetings`, `signals` |
+//! | Other ranks | `listener`, `broker`, `remote` |
+//! | Between ranks | `wire`, `link`, `futex`, `features`, `foresight` |
+//! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `robust`, `cpus`, `vdso` |
 //! | Any rank | `runners`, `samples`, `cpu`, `clocks`, `memory`, `report` |
 
 // Rust's own start-up code would change the signal actions and descriptors that the program inherits.
 #![cfg_attr(not(test), no_main)]
 
+mod broker;
 mod calls;
 mod clocks;
 mod cpu;
 mod cpus;
 mod elf;
 mod features;
+mod foresight;
 mod futex;
+mod job;
 mod link;
 mod listener;
 mod loader;
 mod meetings;
 mod memory;
+mod moves;
+mod peer;
 mod peers;
 mod placement;
 mod process;
@@ -34,6 +39,7 @@ mod procfs;
 mod profile;
 mod remote;
 mod report;
+mod robust;
 mod runners;
 mod samples;
 mod signals;
@@ -76,11 +82,24 @@ extern "C" fn start() -> i32 {
         return 1;
     };
     make_room(&settings);
+    keep_buffers();
     report::open(settings.report);
     runners::IS_PROFILING.store(settings.options.is_profiling(), SeqCst);
     let name = settings.options.program.file_name().unwrap_or_default();
     rustix::thread::set_name(&CString::new(name.as_bytes()).unwrap_or_default()).or_fail("name the process");
     if settings.rank == 0 { run_program(settings) } else { listener::serve(&settings) }
+}
+
+/// Keeps this executable's malloc from returning the buffers of each message to the kernel, which would make the
+/// next message fault them in again.
+#[allow(unsafe_code)]
+fn keep_buffers() {
+    const KEPT_BYTES: i32 = 8 << 20;
+    // SAFETY: the calls take no pointers.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, KEPT_BYTES / 2);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
+    }
 }
 
 /// Starts this process again if its libraries lie among the program's addresses, as they do after
@@ -121,6 +140,7 @@ fn run_program(mut settings: Settings) -> ! {
     vdso::map();
     let runner = Runner::new();
     runner.cpu.attach();
+    memory::image::USES_RECORD_LOCKS.store(settings.legacy.uses_record_locks, SeqCst);
     let peers = process::map_memory(&mut settings);
     let mut space = Space::new(&program.link(), &settings.options.library);
     let context = program.load(&mut space, &settings.options.library).or_fail("load the program");

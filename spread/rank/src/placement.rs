@@ -14,9 +14,12 @@ use scifs_spread_policy::{Interval, Move, Phase, Policy, Sample, ThreadId};
 
 use crate::clocks::{self, SECOND, seconds};
 use crate::cpu::Core;
+use crate::memory::Stage;
+use crate::moves::Moves;
 use crate::peers::Peers;
 use crate::profile::Profiler;
 use crate::report::{self, OrFail};
+use crate::robust::RobustList;
 use crate::runners::{self, ENDED, Usage};
 use crate::space::Space;
 use crate::wire::{Order, Reply};
@@ -38,6 +41,7 @@ pub(crate) struct Seat {
     preferred: OnceLock<usize>,
     /// The thread has needed rank 0 since the last interval.
     needs_home: AtomicBool,
+    robust_list: AtomicUsize,
     pub(crate) calls: AtomicU32,
     /// The CPU time that it has used on other ranks, up to its last return.
     pub(crate) remote_nanos: AtomicI64,
@@ -46,6 +50,10 @@ pub(crate) struct Seat {
 impl Seat {
     pub(crate) fn destination(&self) -> usize {
         self.destination.load(SeqCst)
+    }
+
+    pub(crate) fn set_robust_list(&self, list: RobustList) {
+        self.robust_list.store(list.0, SeqCst);
     }
 
     fn send_to(&self, rank: usize) {
@@ -77,6 +85,8 @@ fn set_spread(is_spread: bool) {
 pub(crate) struct Seats {
     distribution: Distribution,
     cpus: Vec<u32>,
+    /// The process can use the other ranks for its threads.
+    is_spreading: AtomicBool,
     seats: Mutex<BTreeMap<ThreadId, Arc<Seat>>>,
     changed: Condvar,
 }
@@ -84,12 +94,35 @@ pub(crate) struct Seats {
 impl Seats {
     pub(crate) fn new(distribution: Distribution, cpus: &[u32]) -> Self {
         let distribution = if cpus.len() == 1 { Distribution::Never } else { distribution };
-        Self { distribution, cpus: cpus.into(), seats: Mutex::default(), changed: Condvar::new() }
+        Self {
+            distribution,
+            cpus: cpus.into(),
+            is_spreading: false.into(),
+            seats: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     /// Returns whether even a process with a single thread uses other ranks.
     pub(crate) fn moves_first_thread(&self) -> bool {
-        matches!(self.distribution, Distribution::Remote | Distribution::Random)
+        matches!(self.distribution, Distribution::RemoteThreads | Distribution::RandomThreads)
+    }
+
+    /// Returns whether threads leave without being measured.
+    pub(crate) fn spreads_at_once(&self) -> bool {
+        !matches!(self.distribution, Distribution::Auto | Distribution::Never)
+    }
+
+    fn is_random(&self) -> bool {
+        matches!(self.distribution, Distribution::Random | Distribution::RandomThreads)
+    }
+
+    /// Applies the distribution's own rule from now on, also to the single thread that the process has so far.
+    pub(crate) fn start_spreading(&self) {
+        self.is_spreading.store(true, SeqCst);
+        for seat in lock(&self.seats).values() {
+            seat.send_to(self.first_fixed_rank().unwrap_or(0));
+        }
     }
 
     /// Adds a thread, which starts on `rank` unless the distribution has its own rule.
@@ -99,6 +132,7 @@ impl Seats {
             destination: 0.into(),
             preferred: OnceLock::new(),
             needs_home: false.into(),
+            robust_list: 0.into(),
             calls: 0.into(),
             remote_nanos: 0.into(),
         });
@@ -120,8 +154,9 @@ impl Seats {
     /// Returns the first rank that gets threads, if they are placed without measurements.
     fn first_fixed_rank(&self) -> Option<usize> {
         match self.distribution {
-            Distribution::Always | Distribution::Random => Some(0),
-            Distribution::Remote => Some(1),
+            _ if !self.is_spreading.load(SeqCst) => None,
+            Distribution::Always | Distribution::Random | Distribution::RandomThreads => Some(0),
+            Distribution::Remote | Distribution::RemoteThreads => Some(1),
             Distribution::Auto | Distribution::Never => None,
         }
     }
@@ -142,11 +177,19 @@ impl Seats {
         seats.is_empty()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.seats).len()
+    }
+
+    pub(crate) fn robust_lists(&self) -> Vec<RobustList> {
+        lock(&self.seats).values().map(|seat| RobustList(seat.robust_list.load(SeqCst))).collect()
+    }
+
     pub(crate) fn find(&self, thread: ThreadId) -> Option<Arc<Seat>> {
         lock(&self.seats).get(&thread).cloned()
     }
 
-    /// Makes every thread, and [`watch`], check whether the process is leaving the ranks.
+    /// Makes every thread, and [`watch`], check whether the process is moving or is leaving the ranks.
     pub(crate) fn interrupt_all(&self) {
         for seat in lock(&self.seats).values() {
             seat.core.interrupt();
@@ -156,7 +199,7 @@ impl Seats {
 
     /// Waits for the end of an interval. None ends while a single thread runs on rank 0.
     fn await_interval(&self, peers: &Peers) {
-        let is_random = self.distribution == Distribution::Random;
+        let is_random = self.is_random();
         let is_dull = |seats: &mut BTreeMap<_, Arc<Seat>>| {
             let is_alone = seats.len() <= 1 && seats.values().all(|seat| seat.destination() == 0);
             is_alone && !is_random && !peers.is_closing() && !memory::board().is_spread.load(SeqCst)
@@ -167,10 +210,10 @@ impl Seats {
 }
 
 /// Returns when the process leaves the ranks.
-pub(crate) fn watch(placer: &Mutex<Placer>, seats: &Seats, peers: &Peers) {
+pub(crate) fn watch(placer: &Mutex<Placer>, seats: &Seats, peers: &Peers, moves: &Moves) {
     while !peers.is_closing() {
         seats.await_interval(peers);
-        lock(placer).review(seats, peers);
+        lock(placer).review(seats, peers, moves);
     }
     set_spread(false);
 }
@@ -193,10 +236,8 @@ pub(crate) struct Placer {
 
 impl Placer {
     pub(crate) fn new(settings: &Settings, cpus: &[u32]) -> Self {
-        let mut usable = cpus.to_vec();
-        usable[0] = usable[0].min(memory::board().machine.home_cpus.load(SeqCst));
         Self {
-            policy: Policy::new(&usable),
+            policy: Policy::new(cpus),
             reviewed_at: clocks::now(),
             used_ranks: BTreeSet::new(),
             peak_bytes: BTreeMap::new(),
@@ -215,12 +256,12 @@ impl Placer {
     }
 
     /// Returns the rank for a new thread.
-    pub(crate) fn admit(&mut self, seats: &Seats, peers: &Peers) -> usize {
+    pub(crate) fn admit(&mut self, seats: &Seats, peers: &Peers, moves: &Moves) -> usize {
         // The time in which the process had a single thread must not count as a part of what follows.
         if clocks::now() - self.reviewed_at > 2 * INTERVAL.as_nanos() as i64 {
-            self.review(seats, peers);
+            self.review(seats, peers, moves);
         }
-        if seats.distribution != Distribution::Auto {
+        if seats.distribution != Distribution::Auto || !may_leave(moves) {
             return 0;
         }
         let rank =
@@ -235,7 +276,7 @@ impl Placer {
         self.measure(seats, peers);
     }
 
-    fn review(&mut self, seats: &Seats, peers: &Peers) {
+    fn review(&mut self, seats: &Seats, peers: &Peers, process: &Moves) {
         let interval = self.measure(seats, peers);
         if let Some(trace) = &mut self.trace {
             trace
@@ -247,10 +288,17 @@ impl Placer {
             profiler.record(&interval, review.gain);
         }
         let moves = match seats.distribution {
-            Distribution::Auto => review.moves,
-            Distribution::Random => random_moves(&interval, seats.cpus.len()),
-            Distribution::Always | Distribution::Never | Distribution::Remote => Vec::new(),
+            Distribution::Auto if may_leave(process) => review.moves,
+            _ if seats.is_random() => random_moves(&interval, seats.cpus.len()),
+            _ => Vec::new(),
         };
+        if memory::board().is_spread.load(SeqCst) {
+            let mut loads = vec![0.0; seats.cpus.len()];
+            for sample in &interval.threads {
+                loads[sample.rank] += (sample.active / interval.seconds).min(1.0);
+            }
+            process.claim_spread(&loads);
+        }
         if review.has_failed && seats.distribution == Distribution::Auto {
             report::warn(
                 "the threads were slower on several ranks, so they continue on rank 0 and will try again \
@@ -342,6 +390,11 @@ impl Placer {
         }
         self.remote_work
     }
+}
+
+/// Sharing the memory cannot be undone, so the first thread leaves only if moving whole processes is not enough.
+fn may_leave(moves: &Moves) -> bool {
+    Stage::current() == Stage::Shared || moves.may_spread_threads()
 }
 
 /// The serial code after a region belongs to its phase, because it pays for fetching the results.

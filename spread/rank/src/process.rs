@@ -1,14 +1,13 @@
 //! What the threads of one of the program's processes share, and its use of the other ranks.
 
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::Write;
+use std::os::fd::RawFd;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 
-use scifs_spread_abi::{Cluster, Distribution, KEY_BYTES, Settings, file_bytes};
+use scifs_spread_abi::{Cluster, Distribution, Settings, file_bytes};
 
 use crate::clocks::{self, seconds};
 use crate::cpu::{self, Call};
@@ -16,21 +15,28 @@ use crate::cpus::{self, Cpus};
 use crate::futex::{Table, Wake};
 use crate::link::Key;
 use crate::loader::Executable;
-use crate::lock;
 use crate::meetings::Meetings;
 use crate::memory::{self, ClusterFile, Stage};
-use crate::peers::{self, AttachError, Peers};
+use crate::moves::Moves;
+use crate::peer::AttachError;
+use crate::peers::{self, Peers};
 use crate::placement::{self, Placer, Seats};
 use crate::report::{self, OrFail};
 use crate::space::Space;
+use crate::{job, lock};
 
 /// The placer is locked before the seats and the space, and those before anything in the peers.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) settings: Settings,
-    pub(crate) executable: Executable,
-    pub(crate) space: Mutex<Space>,
-    pub(crate) cpus: Cpus,
+    /// It is the child of a fork that has not called exec. Its threads do not spread.
+    pub(crate) is_forked: bool,
+    pub(crate) executable: Arc<Executable>,
+    pub(crate) space: Arc<Mutex<Space>>,
+    pub(crate) cpus: Arc<Cpus>,
+    pub(crate) moves: Moves,
+    /// Whether the page is mapped in which threads take turns to execute single instructions.
+    pub(crate) step_page: Mutex<bool>,
     pub(crate) seats: Seats,
     pub(crate) meetings: Meetings,
     placer: Mutex<Placer>,
@@ -69,6 +75,9 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
     };
     let bytes = file_bytes(memory_bytes) as usize;
     memory::start_privately(bytes);
+    if let Some(cluster) = &settings.cluster {
+        job::inherit(cluster.descriptors);
+    }
     let mut peers = None;
     if settings.is_first_process() {
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
@@ -78,12 +87,21 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         }
         let cpus =
             [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.cpus)).collect();
-        settings.cluster.get_or_insert(Cluster { cpus, memory_bytes, started });
+        settings.cluster.get_or_insert_with(|| Cluster {
+            cpus,
+            memory_bytes,
+            started,
+            descriptors: job::create(),
+        });
         peers = Some(attached);
     }
     let machine = &memory::board().machine;
     machine.memory_bytes.store(memory_bytes as usize, SeqCst);
     machine.heap_bytes.store(memory::shared().window().len() / 2, SeqCst);
+    if settings.is_first_process() {
+        job::table().has_thread_count.store(std::env::var_os("OMP_NUM_THREADS").is_some(), SeqCst);
+    }
+    machine.has_thread_count.store(job::table().has_thread_count.load(SeqCst), SeqCst);
     machine.home_cpus.store(cpus::usable(), SeqCst);
     for (slot, cpus) in machine.threads.iter().zip(&cluster(settings).cpus) {
         slot.store(*cpus, SeqCst);
@@ -105,20 +123,63 @@ impl Process {
         space: Space,
         peers: Option<Peers>,
     ) -> Self {
-        let cpus = &cluster(&settings).cpus;
+        let cpus = Arc::new(Cpus::new(&cluster(&settings).cpus));
+        let process = Self::with(settings, Arc::new(executable), Arc::new(Mutex::new(space)), cpus, false);
+        Self { peers: peers.map_or_else(OnceLock::new, OnceLock::from), ..process }
+    }
+
+    /// Returns the process that a forked child continues with. It forgets the other threads and their locks.
+    pub(crate) fn for_child(&self) -> Self {
+        let settings = Settings { report: None, ..self.settings.clone() };
+        let child = Self::with(
+            settings,
+            Arc::clone(&self.executable),
+            Arc::clone(&self.space),
+            Arc::clone(&self.cpus),
+            true,
+        );
+        Self { is_retired: self.is_retired().into(), ..child }
+    }
+
+    fn with(
+        settings: Settings,
+        executable: Arc<Executable>,
+        space: Arc<Mutex<Space>>,
+        cpus: Arc<Cpus>,
+        is_forked: bool,
+    ) -> Self {
+        let contributed = &cluster(&settings).cpus;
+        let mut usable = contributed.clone();
+        usable[0] = usable[0].min(memory::board().machine.home_cpus.load(SeqCst));
+        let distribution = settings.options.distribution;
+        let of_threads = match distribution {
+            _ if is_forked => Distribution::Never,
+            // The other processes take their threads with them.
+            Distribution::Remote | Distribution::Random if !settings.is_first_process() => {
+                Distribution::Never
+            }
+            _ => distribution,
+        };
         Self {
+            is_forked,
             executable,
-            space: Mutex::new(space),
-            cpus: Cpus::new(cpus),
-            seats: Seats::new(settings.options.distribution, cpus),
+            space,
+            cpus,
+            step_page: Mutex::new(false),
+            seats: Seats::new(of_threads, contributed),
             meetings: Meetings::default(),
-            placer: Mutex::new(Placer::new(&settings, cpus)),
-            peers: peers.map_or_else(OnceLock::new, OnceLock::from),
+            placer: Mutex::new(Placer::new(&settings, &usable)),
+            moves: Moves::new(distribution, usable),
+            peers: OnceLock::new(),
             watcher: Mutex::default(),
             has_threads: false.into(),
             is_retired: false.into(),
             settings,
         }
+    }
+
+    pub(crate) fn job_descriptors(&self) -> impl Iterator<Item = RawFd> {
+        cluster(&self.settings).descriptors.all()
     }
 
     pub(crate) fn peers(&self) -> Option<&Peers> {
@@ -130,12 +191,6 @@ impl Process {
         self.settings.size > 1 || self.settings.options.threads.is_some()
     }
 
-    /// Returns whether the programs of this process's children should be spread. A program with threads is
-    /// the one that the user has meant, and its children are only its helpers.
-    pub(crate) fn is_wrapper(&self) -> bool {
-        self.settings.size > 1 && !self.has_threads.load(SeqCst) && !self.is_retired()
-    }
-
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(SeqCst)
     }
@@ -143,10 +198,13 @@ impl Process {
     /// Prepares for a further thread, and returns its rank. The caller must have blocked signals.
     pub(crate) fn admit_thread(&'static self) -> usize {
         if !self.has_threads.swap(true, SeqCst) && !self.seats.moves_first_thread() {
+            if self.seats.spreads_at_once() {
+                self.confine();
+            }
             self.start_placement();
         }
         let peers = self.peers().filter(|peers| !peers.is_closing());
-        peers.map_or(0, |peers| lock(&self.placer).admit(&self.seats, peers))
+        peers.map_or(0, |peers| lock(&self.placer).admit(&self.seats, peers, &self.moves))
     }
 
     /// The process must have a single thread, which has blocked signals.
@@ -154,14 +212,18 @@ impl Process {
         let Some(peers) = self.share_header() else { return };
         if self.settings.size > 1 || self.settings.options.is_profiling() {
             lock(&self.placer).start_trace();
+            self.seats.start_spreading();
             *lock(&self.watcher) =
-                Some(cpu::spawn_helper(|| placement::watch(&self.placer, &self.seats, peers)));
+                Some(cpu::spawn_helper(|| placement::watch(&self.placer, &self.seats, peers, &self.moves)));
         }
     }
 
     /// Attaches to the other ranks unless that is done, and moves the header into the file. Returns `None` if
     /// the process cannot use them. It must have a single thread, which has blocked signals.
     fn share_header(&self) -> Option<&Peers> {
+        if self.is_forked {
+            return None;
+        }
         if self.is_retired() {
             // The child of a vfork has changed its privileges in this memory, and could not leave the ranks.
             self.leave_ranks();
@@ -176,10 +238,6 @@ impl Process {
         }
         memory::shared().share_header();
         self.peers()
-    }
-
-    fn report_staying(&self, reason: &dyn std::fmt::Display) {
-        report::warn(&format!("{} stays on rank 0: {reason}", self.executable.path.display()));
     }
 
     /// Returns whether the memory must be in the file from the start.
@@ -268,21 +326,19 @@ impl Process {
 
     /// Prints the last messages before the process exits.
     pub(crate) fn finish(&self) {
+        self.moves.release();
         let Some(peers) = self.peers() else { return };
-        let mut remote_work = 0;
+        let table = job::table();
         let has_own_profile = self.has_threads.load(SeqCst) || self.seats.moves_first_thread();
-        if has_own_profile || self.records().is_empty() {
-            remote_work = lock(&self.placer).finish(&self.seats, peers, &self.space);
+        if has_own_profile || !table.has_child_with_threads.load(SeqCst) {
+            let work = lock(&self.placer).finish(&self.seats, peers, &self.space);
+            table.remote_work.fetch_add(work, SeqCst);
+            table.own_time().own.fetch_add(work, SeqCst);
         }
         if !self.settings.is_first_process() {
-            // The job may have ended already, and then nobody wants to know.
-            if memory::may_have_file_of(memory::shared().bytes())
-                && let Ok(mut file) = File::options().append(true).open(&self.settings.job_file)
-            {
-                let _ = file.write_all(&remote_work.to_ne_bytes());
-            }
+            table.has_child_with_threads.store(true, SeqCst);
         } else if report::CONSOLE.is_terminal() {
-            let work = seconds(remote_work + self.records().iter().sum::<i64>()) + home_user_seconds();
+            let work = seconds(table.remote_work.load(SeqCst)) + home_user_seconds();
             let elapsed = seconds(clocks::now() - cluster(&self.settings).started);
             let total = self.cpus.total();
             report::say(&format!(
@@ -290,14 +346,6 @@ impl Process {
                 work / elapsed
             ));
         }
-    }
-
-    /// Returns the work on other ranks of each child process that was spread. They append it to the job's
-    /// file.
-    fn records(&self) -> Vec<i64> {
-        let contents = std::fs::read(&self.settings.job_file).unwrap_or_default();
-        let (records, _) = contents.get(KEY_BYTES..).unwrap_or_default().as_chunks();
-        records.iter().copied().map(i64::from_ne_bytes).collect()
     }
 }
 

@@ -6,18 +6,28 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::io::{DupFlags, Errno};
-use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::PAGE_BYTES;
 use zerocopy::IntoBytes;
 
 use crate::cpu::{self, Call};
-use crate::{memory, report, vdso};
+use crate::memory::{self, PROGRAM_END};
+use crate::{report, vdso};
 
 /// The name of the memfd from which a writable executable is mapped.
 pub(crate) const EXECUTABLE_COPY: &str = "scifs-spread-executable";
+
+/// The file systems whose files only this kernel can change, and only through their own inodes.
+pub(crate) const LOCAL_FILE_SYSTEMS: [i64; 5] = [
+    libc::EXT4_SUPER_MAGIC,
+    libc::XFS_SUPER_MAGIC,
+    libc::BTRFS_SUPER_MAGIC,
+    libc::F2FS_SUPER_MAGIC,
+    libc::TMPFS_MAGIC,
+];
 
 /// The entries of the auxiliary vector that the program shares with this process. It does not get the
 /// kernel's vDSO, which the other ranks lack.
@@ -54,9 +64,13 @@ pub(crate) struct KernelMapping {
     pub(crate) addresses: Range<usize>,
     pub(crate) protection: i32,
     pub(crate) is_anonymous: bool,
-    /// It has `MADV_DONTFORK`, or `MADV_WIPEONFORK`. Only [`mappings_with_flags`] finds that out.
+    /// The device and the inode of the file.
+    pub(crate) identity: (u64, u64),
+    pub(crate) offset: usize,
+    /// It has `MADV_DONTFORK`, `MADV_WIPEONFORK` or `MADV_HUGEPAGE`. Only [`mappings_with_flags`] finds that out.
     pub(crate) is_withheld_on_fork: bool,
     pub(crate) is_wiped_on_fork: bool,
+    pub(crate) wants_huge_pages: bool,
     line: String,
 }
 
@@ -68,16 +82,31 @@ impl KernelMapping {
         let addresses = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
         let letters = fields.next()?.bytes().zip([libc::PROT_READ, libc::PROT_WRITE, libc::PROT_EXEC]);
         let protection = letters.filter(|(letter, _)| *letter != b'-').map(|(_, access)| access).sum();
-        let device = fields.nth(1)?;
-        let inode = fields.next()?;
+        let offset = usize::from_str_radix(fields.next()?, 16).ok()?;
+        let (major, minor) = fields.next()?.split_once(':')?;
+        let device =
+            rustix::fs::makedev(u32::from_str_radix(major, 16).ok()?, u32::from_str_radix(minor, 16).ok()?);
+        let identity = (device, fields.next()?.parse().ok()?);
         Some(Self {
             addresses,
             protection,
-            is_anonymous: device == "00:00" && inode == "0",
+            is_anonymous: identity == (0, 0),
+            identity,
             is_withheld_on_fork: false,
             is_wiped_on_fork: false,
+            wants_huge_pages: false,
+            offset,
             line: line.into(),
         })
+    }
+
+    /// Returns the name of the file, which may lead to another one or to none.
+    pub(crate) fn path(&self) -> &Path {
+        Path::new(self.line.find('/').map_or("", |start| &self.line[start..]))
+    }
+
+    pub(crate) fn is_copy_of_executable(&self) -> bool {
+        self.line.contains(EXECUTABLE_COPY)
     }
 }
 
@@ -106,22 +135,33 @@ fn read_mappings(path: &str) -> io::Result<Vec<KernelMapping>> {
         {
             mapping.is_withheld_on_fork = flags.contains(" dc");
             mapping.is_wiped_on_fork = flags.contains(" wf");
+            mapping.wants_huge_pages = flags.contains(" hg");
         } else {
             mappings.extend(KernelMapping::parse(line));
         }
     }
-    mappings.retain(|mapping| mapping.addresses.start < HOME_GATE);
+    mappings
+        .retain(|mapping| mapping.addresses.start < PROGRAM_END || mapping.addresses.start == vdso::ADDRESS);
     Ok(mappings)
 }
 
-/// Names the mapping at an address, if there is one and only rank 0 has it.
-pub(crate) fn real_mapping(address: usize) -> Option<String> {
+/// Returns whether there is a mapping at an address that only rank 0 has.
+pub(crate) fn has_real_mapping(address: usize) -> bool {
     // This needs no descriptor, of which the program may have left none.
     let probe = Call::new(libc::SYS_msync, &[address - address % PAGE_BYTES, 1, libc::MS_ASYNC as usize]);
-    if address >= HOME_GATE || memory::is_shareable(address) || probe.make().is_err() {
+    address < PROGRAM_END && !memory::is_shareable(address) && probe.make().is_ok()
+}
+
+pub(crate) fn mapping_at(address: usize) -> Option<KernelMapping> {
+    mappings().ok()?.into_iter().find(|mapping| mapping.addresses.contains(&address))
+}
+
+/// Names the mapping at an address, if only rank 0 has it.
+pub(crate) fn real_mapping(address: usize) -> Option<String> {
+    if !has_real_mapping(address) {
         return None;
     }
-    let found = mappings().unwrap_or_default().into_iter().find(|it| it.addresses.contains(&address));
+    let found = mapping_at(address);
     let name = |line: &str| line.find('/').map_or("anonymous memory", |start| &line[start..]).into();
     Some(found.map_or_else(|| "some memory".into(), |mapping| name(&mapping.line)))
 }
@@ -144,6 +184,12 @@ pub(crate) fn open_maps(regions: impl Fn(Range<usize>) -> Vec<Region>) -> io::Re
         }
     }
     open_with(text.as_bytes())
+}
+
+/// Returns how long the calling thread has waited for a CPU so far, or zero if the kernel does not say.
+pub(crate) fn nanos_without_cpu() -> i64 {
+    let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    times.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or(0)
 }
 
 /// Returns each key followed by its value.

@@ -38,10 +38,11 @@ const NO_PIPE: RawFd = -1;
 
 /// Returns a duplicate of a descriptor that is out of the program's way, and that it cannot close.
 pub(crate) fn keep(original: &impl AsFd) -> OwnedFd {
-    let copy = duplicate_at_high_number(original.as_fd())
-        .unwrap_or_else(|_| fail("cannot duplicate a descriptor; raise `ulimit -n`"));
-    guard(&copy);
-    copy
+    try_keep(original).unwrap_or_else(|_| fail("cannot duplicate a descriptor; raise `ulimit -n`"))
+}
+
+pub(crate) fn try_keep(original: &impl AsFd) -> rustix::io::Result<OwnedFd> {
+    duplicate_at_high_number(original.as_fd()).inspect(guard)
 }
 
 /// Keeps the program from closing a descriptor that is out of its way already.
@@ -122,9 +123,16 @@ pub(crate) fn lock_for_fork() -> impl Sized {
     (lock(&SAID), lock(&OWN_DESCRIPTORS))
 }
 
-/// Lets go of the job in a forked child, which may outlive it. It keeps only its executable.
-pub(crate) fn leave_job(executable: RawFd) {
-    for number in lock(&OWN_DESCRIPTORS).extract_if(.., |number| *number != executable) {
+/// Closes a descriptor of [`keep`] in a forked child, which must never use or drop its owner.
+pub(crate) fn close(descriptor: RawFd) {
+    forget(&descriptor);
+    // SAFETY: guaranteed by the caller.
+    unsafe { libc::close(descriptor) };
+}
+
+/// Lets go of the job in a forked child, which may outlive it. It keeps only these descriptors.
+pub(crate) fn leave_job(kept: &[RawFd]) {
+    for number in lock(&OWN_DESCRIPTORS).extract_if(.., |number| !kept.contains(number)) {
         // SAFETY: the child never uses or drops the owners, except in the client library, which tolerates
         // this.
         unsafe { libc::close(number) };

@@ -31,6 +31,8 @@ struct Meter {
     thread: ThreadId,
     /// The time so far in which it was not idle, but for a constant.
     active: i64,
+    /// The same when [`take_active_nanos`] was last called.
+    taken_active: i64,
     user_nanos: i64,
     yields: i64,
     spin_share: f64,
@@ -39,6 +41,12 @@ struct Meter {
 }
 
 impl Meter {
+    fn take_active(&mut self) -> i64 {
+        let now = clocks::now();
+        let active = now - self.core.idle_nanos(now);
+        (active - std::mem::replace(&mut self.taken_active, active)).max(0)
+    }
+
     fn read(&mut self) -> Usage {
         let now = clocks::now();
         let active = now - self.core.idle_nanos(now);
@@ -71,10 +79,12 @@ pub(crate) struct Registry {
     meters: Vec<Arc<Mutex<Meter>>>,
     /// The last usage of the runners that have ended.
     ended: Usage,
+    /// Their part of the next [`take_active_nanos`].
+    ended_active: i64,
 }
 
 static REGISTRY: Mutex<Registry> =
-    Mutex::new(Registry { meters: Vec::new(), ended: Usage { active: 0, work: 0 } });
+    Mutex::new(Registry { meters: Vec::new(), ended: Usage { active: 0, work: 0 }, ended_active: 0 });
 pub(crate) static IS_PROFILING: AtomicBool = AtomicBool::new(false);
 static IS_PAUSED: AtomicU32 = AtomicU32::new(0);
 
@@ -89,6 +99,7 @@ impl Registry {
     /// Forgets the threads that a forked child lacks.
     pub(crate) fn clear(&mut self) {
         std::mem::forget(std::mem::take(&mut self.meters));
+        self.ended_active = 0;
     }
 
     fn cores(&self) -> Vec<Arc<Core>> {
@@ -109,6 +120,13 @@ pub(crate) fn measure() -> (BTreeMap<ThreadId, Usage>, Vec<Access>) {
         meter.core.kick();
     }
     (usages, accesses)
+}
+
+/// Returns the sum of the times in which the threads were not idle since the last call.
+pub(crate) fn take_active_nanos() -> i64 {
+    let mut registry = registry();
+    let running: i64 = registry.meters.iter().map(|meter| lock(meter).take_active()).sum();
+    running + std::mem::take(&mut registry.ended_active)
 }
 
 impl Usage {
@@ -138,7 +156,7 @@ pub(crate) fn resume() {
 
 pub(crate) struct Runner {
     pub(crate) cpu: Cpu,
-    /// A child process has none, because nothing moves its threads.
+    /// The child of a vfork has none, because nothing moves it.
     meter: Option<Arc<Mutex<Meter>>>,
 }
 
@@ -157,6 +175,7 @@ impl Runner {
             core,
             thread,
             active,
+            taken_active: active,
             user_nanos,
             yields: 0,
             spin_share: 0.0,
@@ -197,6 +216,7 @@ impl Drop for Runner {
             let mut registry = registry();
             registry.meters.retain(|other| !Arc::ptr_eq(other, meter));
             registry.ended.add(lock(meter).read());
+            registry.ended_active += lock(meter).take_active();
         }
     }
 }

@@ -12,10 +12,15 @@ const INSTRUCTION_BYTES_MAX: usize = 15;
 const LOOP_INSTRUCTIONS_MAX: usize = 10;
 const PAUSE_INSTRUCTION: [u8; 2] = [0xf3, 0x90];
 
-fn decode(address: u64) -> Instruction {
+/// Returns an instruction, and bytes that begin with it.
+pub(crate) fn instruction_at(address: usize) -> (Instruction, [u8; INSTRUCTION_BYTES_MAX]) {
     let mut code = [0; INSTRUCTION_BYTES_MAX];
-    let readable = memory::read_some(address as usize, &mut code);
-    Decoder::with_ip(u64::BITS, &code[..readable], address, DecoderOptions::NONE).decode()
+    let readable = memory::read_some(address, &mut code);
+    (Decoder::with_ip(u64::BITS, &code[..readable], address as u64, DecoderOptions::NONE).decode(), code)
+}
+
+fn decode(address: u64) -> Instruction {
+    instruction_at(address as usize).0
 }
 
 /// Returns whether a thread is in a loop that only another thread can end, or that says so with `pause`. That

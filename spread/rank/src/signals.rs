@@ -251,6 +251,7 @@ impl Signals {
         registers.rax = 0;
         registers.flags &= !CLEARED_FLAGS;
         context.floats.clear();
+        context.deadline = None;
         self.mask |= action.mask;
         if !has(libc::SA_NODEFER) {
             self.mask |= bit(signal.number);

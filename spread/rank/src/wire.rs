@@ -5,11 +5,15 @@ use std::ops::Range;
 
 use scifs_spread_policy::ThreadId;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use crate::clocks::Readings;
 use crate::cpu::{Context, Signal};
 use crate::features::Processor;
+use crate::foresight::{Feedback, Foresight};
 use crate::futex::Wake;
+use crate::link::Route;
+use crate::memory::Inputs;
 use crate::runners::Usage;
 use crate::samples::Access;
 
@@ -18,16 +22,20 @@ use crate::samples::Access;
 pub(crate) enum Hello {
     /// Asks for a process that maps the file with this suffix and size. The answer is a [`Welcome`].
     Attach { suffix: String, bytes: usize },
+    /// Asks for a process that holds the private memory of one that is away. Its threads return to rank 0
+    /// after each `tick` of user time, in nanoseconds. The answer is a [`Welcome`].
+    Host { bytes: usize, fixed: Option<Range<usize>>, tick: i64 },
     /// Makes the rank accept no further connections. The answer is a [`Reply::Done`].
     Retire,
 }
 
-/// The error says why the rank cannot open the file.
+/// The error says why the rank cannot provide the memory.
 pub(crate) type Welcome = Result<Description, String>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Description {
-    pub(crate) node: u32,
+    /// The node whose pages the worker maps, if any.
+    pub(crate) node: Option<u32>,
     pub(crate) cpus: u32,
     pub(crate) processor: Processor,
 }
@@ -38,7 +46,75 @@ pub(crate) struct Envelope {
     /// The number that the reply must have, or `None` if there is no reply.
     pub(crate) ticket: Option<u64>,
     pub(crate) clocks: Readings,
+    /// These precede the order.
+    pub(crate) changes: Vec<Change>,
     pub(crate) order: Order,
+}
+
+/// A change to the memory of a process that is away.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    /// Maps zeros, or pages that rank 0 supplies when they are touched.
+    Map {
+        range: Range<usize>,
+        protection: i32,
+        is_absent: bool,
+    },
+    Unmap(Range<usize>),
+    Protect {
+        range: Range<usize>,
+        protection: i32,
+    },
+    Move {
+        range: Range<usize>,
+        target: usize,
+    },
+    Advise {
+        range: Range<usize>,
+        advice: i32,
+    },
+    Write {
+        address: usize,
+        bytes: ByteBuf,
+    },
+    /// Writes pages whatever their protection. It precedes the first thread.
+    Restore {
+        address: usize,
+        protection: i32,
+        bytes: ByteBuf,
+    },
+}
+
+impl Change {
+    pub(crate) fn data_bytes(&self) -> usize {
+        match self {
+            Self::Write { bytes, .. } | Self::Restore { bytes, .. } => bytes.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// Names a file, or the memory of a parent, in a rank's store.
+pub(crate) type SourceId = u64;
+pub(crate) type Digest = [u8; 16];
+
+/// The contents of some absent pages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) address: usize,
+    pub(crate) protection: i32,
+    /// Where the store may have the pages.
+    pub(crate) source: SourceId,
+    pub(crate) position: usize,
+    pub(crate) pages: Vec<Page>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Page {
+    Zero,
+    /// Other processes may have the same page.
+    Common(Digest),
+    Own(ByteBuf),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,6 +124,7 @@ pub(crate) enum Order {
         thread: ThreadId,
         context: Box<Context>,
         cpu: u32,
+        foresight: Foresight,
     },
     /// Makes a thread return if it is still there. Unless this is urgent, one that sleeps does so when it
     /// wakes.
@@ -72,6 +149,36 @@ pub(crate) enum Order {
     Resume,
     Measure,
     CpuTime,
+
+    // The remaining orders are for a process that is away.
+    /// Only carries changes.
+    Nothing,
+    /// Creates the first mappings with their protections, and makes some of their pages absent.
+    Lay {
+        regions: Vec<(Range<usize>, i32)>,
+        absent: Vec<(Range<usize>, i32)>,
+    },
+    Read {
+        address: usize,
+        bytes: usize,
+    },
+    /// Replaces a word atomically if it has the value `old`.
+    Exchange {
+        address: usize,
+        old: u32,
+        new: u32,
+    },
+    /// If the answer lists any missing pages, the next order is `Complete` with their data.
+    Offer(Offer),
+    Complete(ByteBuf),
+    /// Forks the worker. The child waits for a connection with this route.
+    Fork(Route),
+    Activity,
+    /// Prepares for `Collect`, which returns the next pages of these ranges that rank 0 lacks.
+    Pack(Vec<Range<usize>>),
+    Collect {
+        bytes: usize,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -80,6 +187,13 @@ pub(crate) enum Reply {
     Woken(u32),
     Measurement(Measurement),
     CpuTime(i64),
+    Activity(Activity),
+    Bytes(ByteBuf),
+    /// The value that a word has had, unless it is not writable.
+    Word(Option<u32>),
+    Missing(Vec<usize>),
+    Pages(Vec<(usize, ByteBuf)>),
+    Refusal(String),
     Done,
 }
 
@@ -87,6 +201,8 @@ pub(crate) enum Reply {
 pub(crate) struct Arrival {
     pub(crate) context: Context,
     pub(crate) reason: Reason,
+    pub(crate) inputs: Inputs,
+    pub(crate) feedback: Feedback,
     /// The time for which the thread was on the rank, and its CPU time there.
     pub(crate) stay_nanos: i64,
     pub(crate) cpu_nanos: i64,
@@ -103,10 +219,22 @@ pub(crate) enum Reason {
         woken: u32,
     },
     /// An urgent recall has ended its sleep in futex(2).
-    Awakened {
-        has_timeout: bool,
-    },
+    Awakened,
     Fault(Signal),
+    /// Its call of futex(2) cannot read this address.
+    Absent {
+        address: usize,
+    },
+    /// It can continue only when its process is on rank 0.
+    NeedsHome,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Activity {
+    /// The time in which the threads have not slept since the last such reply.
+    pub(crate) active_nanos: i64,
+    /// The memory that would have to move with the process.
+    pub(crate) own_bytes: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use rustix::io::{Errno, Result};
 use scifs_spread_abi::PAGE_BYTES;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::mirror::{self, Allocator, Buffer, Mirror};
+use super::mirror::{Allocator, Buffer, Mirror};
 use super::pace::{Pace, STEP_BYTES, Write};
 use super::parameter::{Flow, Length, Parameter, Region, Written, int, unsigned};
 use crate::cpu::{Call, KICK, bit};
@@ -133,9 +133,7 @@ impl<'a> Invocation<'a> {
 
     pub(super) fn make(mut self, parameters: &[Parameter], buffer: &mut Buffer) -> Result<usize> {
         self.allocator.spare = std::mem::take(buffer);
-        for (index, parameter) in parameters.iter().enumerate() {
-            self.substitute_argument(index, parameter)?;
-        }
+        self.substitute_arguments(parameters)?;
         let result = self.pace.make(self.call);
         let written = self.write_back(result);
         *buffer = self.allocator.spare;
@@ -143,6 +141,13 @@ impl<'a> Invocation<'a> {
             buffer.recycle(copy.mirror);
         }
         written.and(result)
+    }
+
+    pub(super) fn substitute_arguments(&mut self, parameters: &[Parameter]) -> Result<()> {
+        for (index, parameter) in parameters.iter().enumerate() {
+            self.substitute_argument(index, parameter)?;
+        }
+        Ok(())
     }
 
     fn substitute_argument(&mut self, index: usize, parameter: &Parameter) -> Result<()> {
@@ -230,9 +235,9 @@ impl<'a> Invocation<'a> {
     fn copy(&mut self, address: usize, region: Region) -> Result<usize> {
         let wanted = region.bytes.min(region.limit);
         let accessible = if region.is_checked {
-            mirror::writable_bytes(address, wanted)
+            memory::writable_bytes(address, wanted)
         } else if region.is_read {
-            mirror::readable_bytes(address, wanted)
+            memory::readable_bytes(address, wanted)
         } else {
             wanted
         };

@@ -7,16 +7,14 @@ use std::ops::{Deref, DerefMut};
 
 use memmap2::{Advice, MmapMut, MmapOptions};
 use rustix::io::{Errno, Result};
-use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::PAGE_BYTES;
 
 use crate::cpu::Call;
-use crate::memory;
+use crate::memory::BUFFER_BYTES_MAX;
 
 /// The mirrors of one call take at most this much from the heap, and a [`Buffer`] keeps no more. The others
 /// are mappings, which use memory only where they are touched and return it at once.
 const HEAP_BYTES_MAX: usize = 4 << 20;
-/// No call accesses more of one buffer.
-const MIRROR_BYTES_MAX: usize = 1 << 31;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 const SECTOR_BYTES: usize = 512;
 
@@ -74,7 +72,7 @@ impl Allocator {
 
 impl Mirror {
     fn map(address: usize, bytes: usize, accessible: usize) -> Result<Self> {
-        let bytes = bytes.min(MIRROR_BYTES_MAX);
+        let bytes = bytes.min(BUFFER_BYTES_MAX);
         let accessible = accessible.min(bytes);
         let start = address % PAGE_BYTES;
         let length = (start + bytes).next_multiple_of(PAGE_BYTES) + PAGE_BYTES;
@@ -116,50 +114,4 @@ impl DerefMut for Mirror {
         };
         &mut all[self.start..][..self.accessible]
     }
-}
-
-/// Returns how many of the bytes at an address are readable.
-pub(super) fn readable_bytes(address: usize, bytes: usize) -> usize {
-    accessible_bytes(address, bytes, |byte| memory::read::<u8>(byte).is_ok())
-}
-
-/// Returns how many bytes of an output are writable. The bytes that it tries keep their values.
-pub(super) fn writable_bytes(address: usize, bytes: usize) -> usize {
-    accessible_bytes(address, bytes, |byte| memory::claim_word(byte - byte % size_of::<u32>()).is_ok())
-}
-
-/// Tries one byte of each mapping. Trying each page would fetch all of a buffer that the call hardly uses.
-fn accessible_bytes(address: usize, bytes: usize, is_accessible: impl Fn(usize) -> bool) -> usize {
-    let end = address.saturating_add(bytes.min(MIRROR_BYTES_MAX)).min(HOME_GATE);
-    let mut next = address;
-    while next < end && is_accessible(next) {
-        next = end_of_mapping(next - next % PAGE_BYTES, end).min(end);
-    }
-    next - address
-}
-
-/// Returns the end of the mapping that contains a page, or an address from `end` on if it reaches that far.
-fn end_of_mapping(page: usize, end: usize) -> usize {
-    let all = (end - page).div_ceil(PAGE_BYTES);
-    if all == 1 || is_one_mapping(page, all) {
-        return end;
-    }
-    let mut inside = 1;
-    let mut outside = all;
-    while outside - inside > 1 {
-        let middle = inside.midpoint(outside);
-        if is_one_mapping(page, middle) {
-            inside = middle;
-        } else {
-            outside = middle;
-        }
-    }
-    page + inside * PAGE_BYTES
-}
-
-/// Asks mremap(2) to extend pages in place across the gate, which it can never do. It fails with `EFAULT` if
-/// they belong to several mappings, and otherwise with `ENOMEM`. Unlike `/proc`, this needs no descriptor.
-fn is_one_mapping(start: usize, pages: usize) -> bool {
-    let arguments = [start, pages * PAGE_BYTES, HOME_GATE + PAGE_BYTES - start];
-    Call::new(libc::SYS_mremap, &arguments).make() != Err(Errno::FAULT)
 }

@@ -10,6 +10,7 @@ mod ioctl;
 mod mirror;
 mod pace;
 mod parameter;
+mod rehearsal;
 mod table;
 
 use std::path::Path;
@@ -18,6 +19,7 @@ pub(crate) use copies::Copies;
 use copies::Invocation;
 pub(crate) use mirror::Buffer;
 use parameter::Unsupported;
+pub(crate) use rehearsal::rehearse;
 use rustix::io::{Errno, Result};
 
 use crate::cpu::Call;

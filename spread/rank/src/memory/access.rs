@@ -1,4 +1,6 @@
 //! Reads and writes the program's memory. A bad address gives an error instead of a signal.
+//!
+//! While the process is away, these functions go through its [`image`].
 
 use std::arch::global_asm;
 use std::ffi::CString;
@@ -7,10 +9,13 @@ use rustix::io::{Errno, Result};
 use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
-use super::Stage;
+use super::{BUFFER_BYTES_MAX, Stage, image, inputs};
+use crate::cpu::Call;
 
 /// The kernel's limit on an argument of execve(2).
 const TEXT_BYTES_MAX: usize = 128 << 10;
+/// Most strings are short, and what is read for one may have to cross the network.
+const FIRST_TEXT_BYTES: usize = 256;
 
 global_asm!(
     ".globl scifs_copy, scifs_copy_access, scifs_copy_end",
@@ -52,11 +57,25 @@ unsafe fn copy(from: usize, to: usize, bytes: usize) -> usize {
 
 /// Reads up to the first inaccessible byte, and returns the number of bytes read.
 pub(crate) fn read_some(address: usize, bytes: &mut [u8]) -> usize {
+    if address >= HOME_GATE {
+        return read_here(address, bytes);
+    }
+    match &*image::hold() {
+        Some(image) => image.read(address, bytes),
+        None => inputs::observe(address, bytes, |bytes| read_here(address, bytes)),
+    }
+}
+
+pub(super) fn read_here(address: usize, bytes: &mut [u8]) -> usize {
     // SAFETY: the slice is writable.
     unsafe { copy(address, bytes.as_mut_ptr() as usize, bytes.len()) }
 }
 
-/// Does the same, but writes to the program's memory.
+pub(super) fn write_here(address: usize, bytes: &[u8]) -> usize {
+    copy_some(bytes.as_ptr() as usize, address, bytes.len())
+}
+
+/// Writes to the program's memory in this process, up to the first inaccessible byte.
 pub(crate) fn copy_some(from: usize, to: usize, bytes: usize) -> usize {
     assert!(to.saturating_add(bytes) <= HOME_GATE, "the target is the program's");
     // SAFETY: no memory of this process lies below the gate.
@@ -82,7 +101,8 @@ pub(crate) fn read_text(address: usize) -> Result<CString> {
     let mut text = Vec::new();
     while text.len() < TEXT_BYTES_MAX {
         let next = address + text.len();
-        let page = &mut [0; PAGE_BYTES][next % PAGE_BYTES..];
+        let step = text.len().max(FIRST_TEXT_BYTES).min(PAGE_BYTES - next % PAGE_BYTES);
+        let page = &mut [0; PAGE_BYTES][..step];
         read_bytes(next, page)?;
         text.extend(page.iter().take_while(|byte| **byte != 0));
         if page.contains(&0) {
@@ -92,12 +112,29 @@ pub(crate) fn read_text(address: usize) -> Result<CString> {
     Err(Errno::TOOBIG)
 }
 
+/// Reads a list of strings that ends with a null pointer.
+pub(crate) fn read_texts(mut address: usize) -> Result<Vec<Vec<u8>>> {
+    let mut texts = Vec::new();
+    while let Some(text @ 1..) = read_optional::<usize>(address)? {
+        texts.push(read_text(text)?.into_bytes());
+        address += size_of::<usize>();
+    }
+    Ok(texts)
+}
+
 pub(crate) fn write<T: IntoBytes + Immutable + ?Sized>(address: usize, value: &T) -> Result<()> {
     let bytes = value.as_bytes();
     if address.saturating_add(bytes.len()) > HOME_GATE {
         return Err(Errno::FAULT);
     }
-    let written = copy_some(bytes.as_ptr() as usize, address, bytes.len());
+    let written = match &*image::hold() {
+        Some(image) => image.write(address, bytes),
+        None => {
+            // The process may leave again before this call reads the bytes.
+            inputs::forget();
+            write_here(address, bytes)
+        }
+    };
     if written == bytes.len() { Ok(()) } else { Err(Errno::FAULT) }
 }
 
@@ -117,15 +154,29 @@ pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -
         return Err(Errno::INVAL);
     }
     loop {
-        let stage = Stage::current();
         let old = read(address)?;
         let Some(new) = change(old) else { return Ok(old) };
+        inputs::forget();
+        let found = match &*image::hold() {
+            Some(image) if image::is_moved(address) => image.exchange(address, old, new)?,
+            _ => exchange_here(address, old, new)?,
+        };
+        if found == old {
+            return Ok(old);
+        }
+    }
+}
+
+/// Replaces a word in this process if it has the value `old`, and returns the value that it has had.
+pub(crate) fn exchange_here(address: usize, old: u32, new: u32) -> Result<u32> {
+    assert!(address < HOME_GATE, "the word is the program's");
+    loop {
+        let stage = Stage::current();
         // SAFETY: no memory of this process lies below the gate, and a fault ends the function.
-        match unsafe { scifs_exchange(address, old, new) } {
-            -1 if stage.await_interfering_move(address) => {}
-            -1 => return Err(Errno::FAULT),
-            found if found == i64::from(old) => return Ok(old),
-            _ => {}
+        match u32::try_from(unsafe { scifs_exchange(address, old, new) }) {
+            Ok(found) => return Ok(found),
+            Err(_) if stage.await_interfering_move(address) => {}
+            Err(_) => return Err(Errno::FAULT),
         }
     }
 }
@@ -135,4 +186,61 @@ pub(crate) fn recovery_from(instruction: usize) -> Option<usize> {
     let labels: [[unsafe extern "C" fn(); 2]; 2] =
         [[scifs_copy_access, scifs_copy_end], [scifs_exchange_access, scifs_exchange_fault]];
     labels.into_iter().find(|[access, _]| *access as usize == instruction).map(|[_, next]| next as usize)
+}
+
+/// Returns how many of the bytes at an address are readable.
+pub(crate) fn readable_bytes(address: usize, bytes: usize) -> usize {
+    accessible_bytes(address, bytes, libc::PROT_READ, |byte| read::<u8>(byte).is_ok())
+}
+
+/// Returns how many bytes of an output are writable. The bytes that it tries keep their values.
+pub(crate) fn writable_bytes(address: usize, bytes: usize) -> usize {
+    accessible_bytes(address, bytes, libc::PROT_WRITE, |byte| {
+        claim_word(byte - byte % size_of::<u32>()).is_ok()
+    })
+}
+
+/// Tries one byte of each mapping. Trying each page would fetch all of a buffer that the call hardly uses.
+fn accessible_bytes(
+    address: usize,
+    bytes: usize,
+    access: i32,
+    is_accessible: impl Fn(usize) -> bool,
+) -> usize {
+    let bytes = bytes.min(BUFFER_BYTES_MAX);
+    if let Some(Some(count)) = image::if_away(|image| image.accessible_bytes(address, bytes, access)) {
+        return count;
+    }
+    let end = address.saturating_add(bytes).min(HOME_GATE);
+    let mut next = address;
+    while next < end && is_accessible(next) {
+        next = end_of_mapping(next - next % PAGE_BYTES, end).min(end);
+    }
+    next - address
+}
+
+/// Returns the end of the mapping that contains a page, or an address from `end` on if it reaches that far.
+pub(crate) fn end_of_mapping(page: usize, end: usize) -> usize {
+    let all = (end - page).div_ceil(PAGE_BYTES);
+    if all == 1 || is_one_mapping(page, all) {
+        return end;
+    }
+    let mut inside = 1;
+    let mut outside = all;
+    while outside - inside > 1 {
+        let middle = inside.midpoint(outside);
+        if is_one_mapping(page, middle) {
+            inside = middle;
+        } else {
+            outside = middle;
+        }
+    }
+    page + inside * PAGE_BYTES
+}
+
+/// Asks mremap(2) to extend pages in place across the gate, which it can never do. It fails with `EFAULT` if
+/// they belong to several mappings, and otherwise with `ENOMEM`. Unlike `/proc`, this needs no descriptor.
+fn is_one_mapping(start: usize, pages: usize) -> bool {
+    let arguments = [start, pages * PAGE_BYTES, HOME_GATE + PAGE_BYTES - start];
+    Call::new(libc::SYS_mremap, &arguments).make() != Err(Errno::FAULT)
 }

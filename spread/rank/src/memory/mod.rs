@@ -13,6 +13,9 @@
 mod access;
 mod file;
 mod fork;
+pub(crate) mod image;
+mod inputs;
+pub(crate) mod page_map;
 
 use std::ops::Range;
 use std::os::fd::OwnedFd;
@@ -21,10 +24,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{OnceLock, RwLock};
 
 pub(crate) use access::{
-    claim_word, copy_some, read, read_bytes, read_optional, read_some, read_text, recovery_from, update_word,
-    write, write_optional,
+    claim_word, copy_some, end_of_mapping, exchange_here, read, read_bytes, read_optional, read_some,
+    read_text, read_texts, readable_bytes, recovery_from, update_word, writable_bytes, write, write_optional,
 };
 pub(crate) use file::{ClusterFile, FileError, may_have_file_of};
+pub(crate) use inputs::Inputs;
 use rustix::io::{Errno, Result};
 use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use rustix::process::{Resource, getrlimit};
@@ -41,6 +45,10 @@ const FUTEX_TABLE_OFFSET: usize = EXTENT_BYTES;
 pub(crate) const FUTEX_TABLE_WORDS: usize = EXTENT_BYTES / size_of::<u64>();
 pub(crate) const WINDOW_OFFSET: usize = 2 * EXTENT_BYTES;
 const HEADER: Part = Part { addresses: BASE..BASE + WINDOW_OFFSET, offset: 0 };
+/// The pages from here to the gate belong to the rank.
+pub(crate) const PROGRAM_END: usize = HOME_GATE - (1 << 20);
+/// No system call accesses more of one buffer.
+pub(crate) const BUFFER_BYTES_MAX: usize = 1 << 31;
 /// No system call accepts a pointer to this address.
 pub(crate) const KERNEL_ADDRESS: usize = 1 << 63;
 pub(crate) const WRITABLE: i32 = libc::PROT_READ | libc::PROT_WRITE;
@@ -226,7 +234,7 @@ impl Shared {
 
     fn map_writable(&self, part: &Part) {
         self.map_inaccessible(self.duplicate().or_fail("duplicate a descriptor"), part);
-        protect(part.addresses.clone(), WRITABLE).or_fail("map the program's memory");
+        protect_here(part.addresses.clone(), WRITABLE).or_fail("map the program's memory");
     }
 
     /// Moves the header into the file, unless it is there. No other thread may be using it.
@@ -344,10 +352,25 @@ pub(crate) fn fail_unavailable() -> ! {
     )
 }
 
-/// Changes the protection of the program's pages in this process.
+/// Changes the protection of the program's pages in this process, and in its worker if it is away.
 pub(crate) fn protect(addresses: Range<usize>, protection: i32) -> Result<()> {
+    match image::current() {
+        Some(image) => image.protect(addresses, protection, |part| protect_here(part.clone(), protection)),
+        None => protect_here(addresses, protection),
+    }
+}
+
+fn protect_here(addresses: Range<usize>, protection: i32) -> Result<()> {
     debug_assert!(addresses.end <= HOME_GATE);
     let flags = MprotectFlags::from_bits_retain(protection as u32);
     // SAFETY: this process accesses the program's memory only through functions that survive a fault.
     unsafe { mm::mprotect(addresses.start as *mut _, addresses.len(), flags) }
+}
+
+/// Allocates pages that are about to be written. One call is cheaper than a fault for each.
+pub(crate) fn populate(pages: &Range<usize>) {
+    // Linux has this since 5.14.
+    let _ =
+        cpu::Call::new(libc::SYS_madvise, &[pages.start, pages.len(), libc::MADV_POPULATE_WRITE as usize])
+            .make();
 }

@@ -13,6 +13,7 @@ use super::layout::{Area, area_of, areas};
 use super::pages::{Original, Pages};
 use crate::cpu::Call;
 use crate::elf::Elf;
+use crate::memory::image::{self, FileSource};
 use crate::memory::{self, WRITABLE};
 use crate::{procfs, report};
 
@@ -53,6 +54,10 @@ impl Mapping {
 
     pub(super) fn path(&self) -> PathBuf {
         procfs::link_to(self.file as i32)
+    }
+
+    fn source(&self, start: usize) -> Option<FileSource> {
+        (!self.has(libc::MAP_ANONYMOUS)).then(|| FileSource::new(&self.path(), start, start, self.offset))
     }
 
     fn make_real(&self) -> Result<usize> {
@@ -109,6 +114,24 @@ fn pages(address: usize, bytes: usize, overflow: Errno) -> Result<Range<usize>> 
 fn make_for(mut call: Call, part: &Range<usize>) -> Result<()> {
     call.arguments[..2].copy_from_slice(&[part.start, part.len()]);
     call.make().map(drop)
+}
+
+/// Performs madvise(2) or msync(2) for memory that is not in the shared file.
+fn make_in_kernel(call: Call, area: Area, range: Range<usize>) -> Result<()> {
+    match image::current() {
+        Some(image) if area == Area::Window && call.number == libc::SYS_madvise => {
+            image.advise(range, call.arguments[2] as i32, |part| make_for(call, part))
+        }
+        _ => change_real(&range, || make_for(call, &range)),
+    }
+}
+
+/// Makes a call that changes real mappings in a range, of which a worker may have copies.
+fn change_real<T>(range: &Range<usize>, call: impl FnOnce() -> T) -> T {
+    match image::current() {
+        Some(image) => image.change_real_mappings(range, call),
+        None => call(),
+    }
 }
 
 fn refuse_mixing() -> Errno {
@@ -238,7 +261,8 @@ impl Space {
     }
 
     fn map_real(&mut self, mapping: Mapping) -> Result<usize> {
-        let start = mapping.make_real()?;
+        let replaced = mapping.address..mapping.address.saturating_add(mapping.bytes);
+        let start = change_real(&replaced, || mapping.make_real())?;
         self.layout.take(start..start + mapping.bytes);
         Ok(start)
     }
@@ -257,7 +281,13 @@ impl Space {
         let Some(pages) = &mut self.pages else {
             let copy = self.executable.copy_if_mapped(&mapping)?;
             let file = copy.as_ref().map_or(mapping.file, |copy| copy.as_raw_fd() as usize);
-            Mapping { file, ..mapping }.make_private(&range)?;
+            let call = || Mapping { file, ..mapping }.make_private(&range);
+            match image::current() {
+                Some(image) => {
+                    image.map(range.clone(), mapping.protection, mapping.source(range.start), call)?
+                }
+                None => call()?,
+            }
             self.layout.take(range.clone());
             return Ok(range.start);
         };
@@ -290,12 +320,14 @@ impl Space {
         if area_of(&pages(address - address % PAGE_BYTES, bytes, Errno::INVAL)?) != Area::Real {
             return Err(Errno::INVAL);
         }
-        let start = Call::new(call.number, &[segment, address, flags]).make()?;
+        let start =
+            change_real(&(0..ADDRESSES_END), || Call::new(call.number, &[segment, address, flags]).make())?;
         self.layout.take(start..start + bytes);
         Ok(start)
     }
 
     pub(crate) fn unmap(&mut self, range: Range<usize>) -> Result<()> {
+        let unmap = Call::new(libc::SYS_munmap, &[]);
         for (area, part) in areas(range) {
             match (area, &mut self.pages) {
                 (Area::Reserved, _) => continue,
@@ -304,7 +336,10 @@ impl Space {
                     pages.protect(part.clone(), libc::PROT_NONE)?;
                     pages.clear(part.clone());
                 }
-                _ => make_for(Call::new(libc::SYS_munmap, &[]), &part)?,
+                (Area::Window, None) if let Some(image) = image::current() => {
+                    image.unmap(part.clone(), || make_for(unmap, &part))?;
+                }
+                _ => change_real(&part, || make_for(unmap, &part))?,
             }
             self.modules.remove(part.clone());
             self.thread_stacks.remove(part.clone());
@@ -329,7 +364,7 @@ impl Space {
         }
         for (area, part) in areas(range) {
             match area {
-                Area::Real => make_for(call, &part)?,
+                Area::Real => change_real(&part, || make_for(call, &part))?,
                 _ if protection & !ACCESS_BITS != 0 => return Err(Errno::INVAL),
                 Area::Reserved => return Err(Errno::NOMEM),
                 Area::Window => {
@@ -367,7 +402,7 @@ impl Space {
                         on_shared(pages, mapped)?;
                     }
                 }
-                _ => match make_for(call, &part) {
+                _ => match make_in_kernel(call, area, part) {
                     Err(Errno::NOMEM) => has_holes = true,
                     result => result?,
                 },
@@ -464,7 +499,15 @@ impl Space {
         flags: i32,
     ) -> Result<usize> {
         let remap = |flags: i32, target: usize| {
-            Call::new(libc::SYS_mremap, &[old.start, old.len(), wanted.len(), flags as usize, target]).make()
+            let call =
+                Call::new(libc::SYS_mremap, &[old.start, old.len(), wanted.len(), flags as usize, target]);
+            match image::current() {
+                Some(image) if area == Area::Window => {
+                    image
+                        .remap(old.clone(), wanted.len(), flags & libc::MREMAP_DONTUNMAP != 0, || call.make())
+                }
+                _ => change_real(&(0..ADDRESSES_END), || call.make()),
+            }
         };
         if !old.is_empty() && area_of(&old) != area {
             return Err(Errno::FAULT);

@@ -8,14 +8,12 @@ use std::ops::Range;
 
 use rangemap::RangeSet;
 use rustix::rand::{GetRandomFlags, getrandom};
-use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
+use scifs_spread_abi::PAGE_BYTES;
 
 use crate::cpu::Call;
-use crate::memory::{self, EXTENT_BYTES};
+use crate::memory::{self, EXTENT_BYTES, PROGRAM_END};
 use crate::report::OrFail;
 
-/// The pages from here to the gate belong to the rank.
-const PROGRAM_END: usize = HOME_GATE - (1 << 20);
 /// Where real mappings go unless the program chooses. The addresses of SciFS files end where these begin.
 const REAL_ADDRESSES: Range<usize> = 0x4000_0000_0000..PROGRAM_END;
 /// The stack and brk(2) can each grow to one such part of the window.

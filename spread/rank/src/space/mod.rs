@@ -9,7 +9,6 @@ mod calls;
 mod executable;
 mod layout;
 mod openmp;
-mod page_map;
 mod pages;
 mod sharing;
 
@@ -28,6 +27,7 @@ use scifs_spread_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
 use crate::memory;
+use crate::memory::image::{self, Lineage};
 use crate::procfs::Region;
 
 /// The gap below the main thread's stack, as in the kernel.
@@ -77,6 +77,7 @@ pub(crate) struct Space {
     layout: Layout,
     /// This is `None` while the memory is private.
     pages: Option<Pages>,
+    pub(crate) lineage: Lineage,
     executable: WritableExecutable,
     modules: RangeMap<usize, Module>,
     openmp: Replacement,
@@ -98,6 +99,7 @@ impl Space {
         Self {
             layout,
             pages: None,
+            lineage: Lineage::new(),
             executable: WritableExecutable::new(executable),
             modules: RangeMap::new(),
             openmp: Replacement::new(library),
@@ -151,6 +153,7 @@ impl Space {
     /// Records an executable or a library before its symbols are bound.
     pub(crate) fn add_module(&mut self, elf: &Elf, start: usize) {
         self.openmp.admit(elf, start, &mut self.pages);
+        image::if_away(image::Image::send_machine);
         self.modules
             .insert(start..start + elf.addresses().len().max(1), Module { path: elf.path.clone(), start });
     }

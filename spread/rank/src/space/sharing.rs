@@ -9,8 +9,8 @@ use rustix::process::Resource;
 
 use super::Space;
 use super::layout::{Area, areas};
-use super::page_map::PageMap;
 use super::pages::{Original, Pages};
+use crate::memory::page_map::PageMap;
 use crate::memory::{self, EXTENT_BYTES, FileError};
 use crate::procfs::{self, KernelMapping};
 use crate::report::OrFail;

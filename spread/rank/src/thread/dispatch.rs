@@ -23,7 +23,7 @@ const ARCH_SET_FS: i32 = 0x1002;
 const ARCH_GET_FS: i32 = 0x1003;
 
 /// The calls that any rank answers, or in which a thread only waits for others.
-const CALLS_WITHOUT_HOME: [i64; 7] =
+pub(super) const CALLS_WITHOUT_HOME: [i64; 7] =
     [SYS_futex, SYS_sched_yield, SYS_getcpu, SYS_nanosleep, SYS_clock_nanosleep, call::MEET, call::STOP];
 
 impl Thread {
@@ -31,6 +31,7 @@ impl Thread {
         if let Some(seat) = self.seat.as_ref().filter(|_| !CALLS_WITHOUT_HOME.contains(&request.number)) {
             seat.calls.fetch_add(1, Relaxed);
         }
+        cpu::take_tick();
         let temporary_mask = calls::temporary_mask(&request);
         let mask = temporary_mask.unwrap_or(self.signals.mask);
         let result =
@@ -39,8 +40,8 @@ impl Thread {
             return result;
         }
         // The program must not notice a signal that only this process has wanted to catch.
-        let is_unnoticed =
-            cpu::caught().next().is_some() && self.signals.flags_of_next_handler(mask).is_none();
+        let has_caught = cpu::take_tick() || cpu::caught().next().is_some();
+        let is_unnoticed = has_caught && self.signals.flags_of_next_handler(mask).is_none();
         if let Some(mask) = temporary_mask {
             self.signals.suspend(mask);
         }
@@ -68,16 +69,16 @@ impl Thread {
             }
             SYS_munlock => Ok(0),
             SYS_setrlimit | SYS_prlimit64 => self.change_limit(request),
-            SYS_clock_gettime | SYS_getrusage | SYS_times => {
+            SYS_clock_gettime | SYS_getrusage | SYS_times | SYS_wait4 | SYS_waitid => {
                 let result = pass_on()?;
-                self.add_remote_cpu_time(request).map(|()| result)
+                self.add_remote_cpu_time(request, result).map(|()| result)
             }
-            SYS_setitimer | SYS_timer_create => pass_on().inspect(|_| self.stay_for_cpu_timer(request)),
+            SYS_setitimer | SYS_timer_create => self.stay_for_cpu_timer(request).and_then(|()| pass_on()),
             SYS_sched_getaffinity | SYS_sched_setaffinity if process.has_virtual_cpus() => {
                 process.cpus.affinity(request).unwrap_or_else(pass_on)
             }
             SYS_getcpu if process.has_virtual_cpus() => {
-                cpus::getcpu(request, process.cpus.current(self.id(), self.place)).map(done)
+                cpus::getcpu(request, process.cpus.current(self.id(), self.rank())).map(done)
             }
 
             // Programs such as xz go on without a sandbox that the kernel lacks.
@@ -109,8 +110,9 @@ impl Thread {
             SYS_clone => self.clone(request.arguments),
             SYS_fork => self.clone([SIGCHLD as usize, 0, 0, 0, 0, 0]),
             SYS_vfork => self.clone([(CLONE_VM | CLONE_VFORK | SIGCHLD) as usize, 0, 0, 0, 0, 0]),
-            SYS_unshare | SYS_setns if self.peers().is_some() => pass_on().inspect_err(|errno| {
-                if *errno == Errno::INVAL {
+            // The link to a worker must neither lead out of a namespace, nor be missing from a thread's descriptors.
+            SYS_unshare | SYS_setns => self.confine().and_then(|()| pass_on()).inspect_err(|errno| {
+                if *errno == Errno::INVAL && self.peers().is_some() {
                     report::warn(
                         "unshare or setns has failed; some namespaces need a process with a single thread, \
                          and SciFS has added its own, so enter those before `scifs spread`",
@@ -128,12 +130,7 @@ impl Thread {
                 self.tid_address = first;
                 Ok(self.id() as usize)
             }
-            // This fails, so that libc refuses to share a robust mutex between processes. Nothing could
-            // release that after a crash. libc still maintains the list for those between threads.
-            SYS_set_robust_list => {
-                self.robust_list = first;
-                Err(Errno::NOSYS)
-            }
+            SYS_set_robust_list => self.set_robust_list(request),
             SYS_arch_prctl => match first as i32 {
                 ARCH_SET_FS => {
                     self.context.thread_pointer = second;
@@ -143,12 +140,21 @@ impl Thread {
                 _ => Err(Errno::INVAL),
             },
 
+            SYS_fcntl if matches!(second as i32, F_SETLK | F_SETLKW) => {
+                memory::image::before_record_lock();
+                pass_on()
+            }
             SYS_close if report::is_own(first as i32) => Err(Errno::BADF),
             SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => {
                 report::warn("dup2 has failed, because SciFS uses that descriptor; choose one below 900");
                 Err(Errno::BUSY)
             }
-            SYS_close_range => calls::close_range(first as u32, second as u32, third),
+            SYS_close_range => {
+                if third as u32 & CLOSE_RANGE_UNSHARE != 0 {
+                    self.confine()?;
+                }
+                calls::close_range(first as u32, second as u32, third)
+            }
             SYS_open => self.open_substitute(first).unwrap_or_else(pass_on),
             SYS_openat => self.open_substitute(second).unwrap_or_else(pass_on),
             SYS_prctl if matches!(first as i32, PR_GET_AUXV | PR_SET_SECCOMP | PR_SET_VMA) => {
@@ -204,6 +210,11 @@ impl Thread {
             (_, [target, resource, limit, ..]) => (target as u32, resource, limit),
         };
         let is_own = self.seat.is_some() && (target == 0 || target == std::process::id());
+        // The kernel must check these against all that the process uses.
+        let is_of_usage = matches!(resource as u32, RLIMIT_CPU | RLIMIT_AS | RLIMIT_DATA);
+        if is_own && is_of_usage && memory::read(new_limit).is_ok_and(|limit: u64| limit != RLIM_INFINITY) {
+            self.confine()?;
+        }
         // Afterwards the kernel would refuse even the buffers that sharing the memory needs.
         if is_own && resource as u32 == RLIMIT_DATA && memory::read(new_limit).is_ok_and(memory::is_low_limit)
         {
@@ -225,6 +236,10 @@ impl Thread {
     /// for the program's executable.
     fn open_substitute(&self, path: usize) -> Option<Result<usize>> {
         let path = memory::read_text(path).ok()?;
+        if ["mem", "pagemap"].iter().any(|name| procfs::names(&path, name)) {
+            // These show the memory of rank 0.
+            return self.confine().err().map(Err);
+        }
         let opened = if self.process.executable.is_wanted_by_loader(path.as_bytes()) {
             File::open(&self.process.executable.link).map(|file| file.into_raw_fd() as usize)
         } else if procfs::names(&path, "maps") {
@@ -258,6 +273,9 @@ impl Thread {
         if is_confined || privileges()? != before {
             // A signal that has arrived waits for the end of the call.
             let _ = cpu::block_signals();
+            if self.seat.is_some() {
+                self.process.confine();
+            }
             self.process.retire(key, self.seat.is_none());
         }
         Ok(result)
@@ -277,8 +295,8 @@ impl Thread {
             (call::WARN, _) => report::warn(&message()?),
             (call::FAIL, _) => report::fail(message()?),
             (call::PREFER, Some(seat)) => self.process.seats.prefer(seat, first),
-            (call::MEET, Some(_)) => return self.process.meetings.meet(request),
-            (call::MEET, None) => report::fail(
+            (call::MEET, _) if !self.is_child() => return self.process.meetings.meet(request),
+            (call::MEET, _) => report::fail(
                 "a child of fork cannot finish its parent's parallel region; let it call exec or _exit",
             ),
             (call::DISSOLVE, Some(_)) => self.process.meetings.dissolve(first),

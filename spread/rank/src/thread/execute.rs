@@ -4,11 +4,12 @@ use std::ffi::OsStr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::{Errno, FdFlags, Result, fcntl_setfd};
 use rustix::process::Resource;
 use scifs_client::sys::duplicate_at_high_number;
-use scifs_spread_abi::{SETTINGS_VARIABLE, Settings};
+use scifs_spread_abi::{Legacy, SETTINGS_VARIABLE, Settings};
 
 use super::Thread;
 use crate::calls::Copies;
@@ -21,8 +22,11 @@ impl Thread {
         let path = memory::read_text(path)?;
         let name = Path::new(OsStr::from_bytes(path.as_bytes()));
         let path = if procfs::names(&path, "exe") { &self.process.executable.link } else { name };
-        let arguments = read_texts(arguments)?;
-        let environment = read_texts(environment)?;
+        let arguments = memory::read_texts(arguments)?;
+        let environment = memory::read_texts(environment)?;
+        if self.seat.is_some() {
+            self.process.moves.release();
+        }
         let Some(file) = self.open_for_runtime(path)? else {
             return self.replace_process(path, &arguments, &environment);
         };
@@ -31,28 +35,34 @@ impl Thread {
             report: is_first.then(|| report::LAUNCHER.number()),
             stack_limit: None,
             program_file: Some(file.as_raw_fd()),
+            legacy: Legacy {
+                private_files: self.scout.private_files_after_exec(),
+                uses_record_locks: memory::image::USES_RECORD_LOCKS.load(SeqCst),
+            },
             ..self.process.settings.clone()
         };
         settings.options.program = name.into();
         let json = serde_json::to_string(&settings).map_err(|_| Errno::ILSEQ)?;
         let mut environment: Vec<_> = environment.into_iter().map(loader::hide_from_own_loader).collect();
         environment.insert(0, format!("{SETTINGS_VARIABLE}={json}").into_bytes());
-        let set_pipe_flags = |flags: i32| match settings.report {
-            Some(pipe) => {
-                Call::new(libc::SYS_fcntl, &[pipe as usize, libc::F_SETFD as usize, flags as usize]).make()
+        let inherited = Vec::from_iter(self.process.job_descriptors().chain(settings.report));
+        let set_flags = |flags: i32| {
+            for descriptor in inherited.iter().copied() {
+                Call::new(libc::SYS_fcntl, &[descriptor as usize, libc::F_SETFD as usize, flags as usize])
+                    .make()?;
             }
-            None => Ok(0),
+            Ok(())
         };
-        set_pipe_flags(0)?;
+        set_flags(0)?;
         let result = self.replace_process(Path::new(OWN_EXECUTABLE), &arguments, &environment);
-        set_pipe_flags(libc::FD_CLOEXEC).and(result)
+        set_flags(libc::FD_CLOEXEC).and(result)
     }
 
     /// Returns a descriptor of a program that survives execve(2), or `None` if the kernel should run it.
     fn open_for_runtime(&self, program: &Path) -> Result<Option<OwnedFd>> {
         let process = self.process;
-        let is_child = self.seat.is_none();
-        if process.is_retired() || (is_child && !process.is_wrapper()) {
+        let is_child = self.is_child();
+        if process.is_retired() || (is_child && process.settings.size == 1) {
             return Ok(None);
         }
         let stays = |reason: &dyn std::fmt::Display| {
@@ -101,14 +111,4 @@ impl Thread {
         let _ = cpu::block_signals();
         result
     }
-}
-
-/// Reads a list of strings that ends with a null pointer.
-fn read_texts(mut address: usize) -> Result<Vec<Vec<u8>>> {
-    let mut texts = Vec::new();
-    while let Some(text @ 1..) = memory::read_optional::<usize>(address)? {
-        texts.push(memory::read_text(text)?.into_bytes());
-        address += size_of::<usize>();
-    }
-    Ok(texts)
 }

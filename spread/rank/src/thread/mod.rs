@@ -1,6 +1,7 @@
 //! The program's threads. Each has a thread of rank 0, which makes its system calls and receives its signals,
 //! wherever its instructions run.
 
+mod away;
 mod dispatch;
 mod execute;
 mod pause;
@@ -11,37 +12,39 @@ mod times;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use rustix::io::Errno;
 use scifs_spread_abi::PAGE_BYTES;
 
 use crate::calls::{Buffer, Copies};
-use crate::cpu::{self, Call, Context, RESTART, Signal, Stop};
-use crate::memory::Stage;
-use crate::peers::{Peers, Pending};
+use crate::cpu::{self, Call, Context, Signal, Stop};
+use crate::foresight::{Foresight, Scout};
+use crate::memory::{Inputs, Stage, image};
+use crate::peer::Peer;
+use crate::peers::Peers;
 use crate::placement::Seat;
 use crate::process::Process;
 use crate::report::{self, OrFail};
 use crate::runners::Runner;
 use crate::signals::{self, Delivery, Signals};
-use crate::wire::{Order, Reason, Reply};
-use crate::{clocks, lock, procfs};
+use crate::wire::{Arrival, Order, Reason, Reply};
+use crate::{clocks, job, lock, procfs};
 
 /// A fault this far above the stack pointer may be an overflow. Fortran puts whole arrays on the stack.
 const FRAME_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Thread {
     process: &'static Process,
-    /// The child of a fork or a vfork has none, and does not use the other ranks.
+    /// The child of a vfork has none. It runs where its parent's process is.
     seat: Option<Arc<Seat>>,
     runner: Runner,
     context: Context,
     signals: Signals,
-    /// The rank on which it has run last. Unless that is 0, it has a carrier there.
+    /// The rank on which it has last run in shared memory. Unless that is 0, it has a carrier there.
     place: usize,
     /// The word that is cleared when it exits; see set_tid_address(2).
     tid_address: usize,
-    /// The head of its list of robust mutexes; see set_robust_list(2).
-    robust_list: usize,
+    /// How many of its calls in a row a signal has made start over.
+    restarts: u32,
+    scout: Scout,
     buffer: Buffer,
     /// The arguments of execve(2). They are kept here so that the parent frees them after vfork(2).
     exec_arguments: Copies,
@@ -57,7 +60,8 @@ impl Thread {
             signals,
             place: 0,
             tid_address: 0,
-            robust_list: 0,
+            restarts: 0,
+            scout: Scout::default(),
             buffer: Buffer::default(),
             exec_arguments: Copies::default(),
         }
@@ -70,6 +74,7 @@ impl Thread {
         signals: Signals,
     ) -> ! {
         let mut thread = Self::new(process, runner, context, signals);
+        thread.scout = Scout::new(&process.settings.legacy.private_files);
         if process.seats.moves_first_thread() {
             process.start_placement();
         }
@@ -86,10 +91,23 @@ impl Thread {
     fn take_seat(&mut self, rank: usize) {
         self.runner.enlist(self.id());
         self.seat = Some(self.process.seats.add(self.runner.cpu.core(), rank));
+        if let Some(nanos) = self.process.moves.tick(false) {
+            self.runner.cpu.start_ticks(nanos);
+        }
     }
 
     fn id(&self) -> i32 {
         self.runner.cpu.core().id()
+    }
+
+    /// Returns whether this is the child of a fork or a vfork that has not called exec.
+    fn is_child(&self) -> bool {
+        self.seat.is_none() || self.process.is_forked
+    }
+
+    /// Returns the rank on which the thread has run last.
+    fn rank(&self) -> usize {
+        image::if_away(|image| image.peer.rank).unwrap_or(self.place)
     }
 
     /// Returns the other ranks if this thread may use them.
@@ -104,6 +122,7 @@ impl Thread {
         self.process.cpus.forget(self.id());
         self.abandon_robust_mutexes();
         self.announce_exit();
+        image::if_away(|image| image.peer.tell(Order::Dismiss { thread: self.id() }));
         // The threads of this executable would keep the process alive.
         if self.seat.as_ref().is_some_and(|seat| self.process.seats.remove(seat)) {
             self.process.finish();
@@ -117,8 +136,24 @@ impl Thread {
             while let Some(signal) = self.signals.next() {
                 self.deliver(signal);
             }
+            if self.seat.is_some() && self.process.moves.is_review_due() {
+                // A signal that has arrived is delivered first.
+                if cpu::block_signals().is_ok() {
+                    self.process.review_place();
+                }
+                if cpu::caught().next().is_some() {
+                    continue;
+                }
+            }
+            // The inputs of the last call may have changed since.
+            Inputs::default().install();
             let result = match self.resume() {
-                Reason::Stopped => continue,
+                Reason::Stopped | Reason::Absent { .. } => continue,
+                Reason::NeedsHome => {
+                    // After a signal's handler, the thread finds its need again.
+                    let _ = self.come_home();
+                    continue;
+                }
                 Reason::Fault(signal) => {
                     self.on_fault(signal);
                     continue;
@@ -127,15 +162,15 @@ impl Thread {
                     Ok(()) => return self.context.call().arguments[0],
                     Err(errno) => Err(errno),
                 },
-                Reason::Call => self.perform(self.context.call()),
-                Reason::Waking { woken } => self.finish_waking(self.context.call(), woken),
-                // Linux restarts a sleep after a handler only if it has no timeout.
-                Reason::Awakened { has_timeout } => {
-                    match self.signals.flags_of_next_handler(self.signals.mask) {
-                        Some(flags) if has_timeout || flags & libc::SA_RESTART == 0 => Err(Errno::INTR),
-                        _ => Err(RESTART),
-                    }
+                Reason::Call => {
+                    let call = self.context.call();
+                    let result = self.perform(call);
+                    self.learn_from(call, result);
+                    self.prevent_starvation(call, result);
+                    result
                 }
+                Reason::Waking { woken } => self.finish_waking(self.context.call(), woken),
+                Reason::Awakened => Err(self.end_sleep()),
             };
             self.context.finish_call(result);
         }
@@ -144,6 +179,12 @@ impl Thread {
     /// Runs the thread's instructions on the rank that the placement wants.
     fn resume(&mut self) -> Reason {
         let seat = self.seat.clone();
+        let moves = &self.process.moves;
+        // The parent of a vfork has pinned the process for its child.
+        let _residence = seat.is_some().then(|| moves.reside());
+        if let Some(image) = image::current() {
+            return self.run_away(&image);
+        }
         let peers = self.peers().filter(|peers| !peers.is_closing());
         let destination = || seat.as_ref().filter(|_| peers.is_some()).map_or(0, |seat| seat.destination());
         let rank = destination();
@@ -156,11 +197,11 @@ impl Thread {
             return Reason::Stopped;
         }
         self.go_to(rank);
-        let has_to_move = || destination() != rank;
+        let has_to_move = || destination() != rank || (seat.is_some() && moves.is_moving());
         match peers {
             Some(peers) if rank != 0 => self.run_remotely(peers, has_to_move).unwrap_or(Reason::Stopped),
             _ => match self.runner.run(&mut self.context, self.signals.mask, has_to_move) {
-                Stop::Prevented | Stop::Interrupted => Reason::Stopped,
+                Stop::Prevented | Stop::Interrupted | Stop::Tick => Reason::Stopped,
                 Stop::Call => Reason::Call,
                 Stop::Fault(signal)
                     if signal.is_page_fault() && stage.await_interfering_move(signal.address) =>
@@ -185,29 +226,50 @@ impl Thread {
     /// Returns `None` if the thread cannot leave now.
     fn run_remotely(&mut self, peers: &Peers, has_to_move: impl Fn() -> bool) -> Option<Reason> {
         let _absence = peers.begin_absence(&self.process.space)?;
-        cpu::accept_signals(self.signals.mask).ok()?;
         times::warn_of_cpu_limit();
-        let thread = self.id();
-        let peer = peers.rank(self.place);
-        let cpu = self.process.cpus.current(thread, self.place);
-        let departed = clocks::now();
-        let pending =
-            peer.ask(Order::Run { thread, context: Box::new(std::mem::take(&mut self.context)), cpu });
+        let arrival =
+            self.visit(peers.rank(self.place), Foresight::default(), &has_to_move, &|| peers.is_closing())?;
+        Some(arrival.reason)
+    }
 
-        let is_urgent = || cpu::caught().next().is_some() || peers.is_closing();
-        if !await_arrival(&pending, || is_urgent() || has_to_move()) {
-            peer.tell(Order::Recall { thread, is_urgent: false });
-            if !await_arrival(&pending, is_urgent) {
+    /// Lets a carrier run the thread until it needs rank 0, or until it is recalled. A thread that sleeps returns
+    /// only for an urgent reason or a signal. Returns `None` if a signal has arrived already.
+    fn visit(
+        &mut self,
+        peer: &Peer,
+        foresight: Foresight,
+        has_to_move: &dyn Fn() -> bool,
+        is_urgent: &dyn Fn() -> bool,
+    ) -> Option<Arrival> {
+        cpu::accept_signals(self.signals.mask).ok()?;
+        let thread = self.id();
+        let cpu = self.process.cpus.current(thread, peer.rank);
+        let departed = clocks::now();
+        let ticket = peer.ask(Order::Run {
+            thread,
+            context: Box::new(std::mem::take(&mut self.context)),
+            cpu,
+            foresight,
+        });
+
+        let is_urgent = || cpu::caught().next().is_some() || is_urgent();
+        if !peer.await_reply(&ticket, &|| is_urgent() || has_to_move()) {
+            peer.tell(Order::Recall { thread, is_urgent: is_urgent() });
+            if !peer.await_reply(&ticket, &is_urgent) {
                 peer.tell(Order::Recall { thread, is_urgent: true });
             }
         }
-        let Some(Reply::Arrival(arrival)) = cpu::idly(|| pending.wait()) else {
-            unreachable!("the links stay open while a thread is away");
+        let Some(Reply::Arrival(mut arrival)) = cpu::idly(|| peer.take_reply(ticket)) else {
+            unreachable!("the link stays open while a thread is away");
         };
-        cpu::count_as_active((clocks::now() - departed - arrival.stay_nanos).max(0));
-        self.context = arrival.context;
-        self.seat.as_ref()?.remote_nanos.fetch_add(arrival.cpu_nanos, SeqCst);
-        Some(arrival.reason)
+        let round_trip = (clocks::now() - departed - arrival.stay_nanos).max(1);
+        cpu::count_as_active(round_trip);
+        job::table().note_round_trip(round_trip);
+        self.context = std::mem::take(&mut arrival.context);
+        if let Some(seat) = &self.seat {
+            seat.remote_nanos.fetch_add(arrival.cpu_nanos, SeqCst);
+        }
+        Some(*arrival)
     }
 
     fn on_fault(&mut self, signal: Signal) {
@@ -244,7 +306,7 @@ impl Thread {
             libc::SIGABRT => "SIGABRT",
             _ => return,
         };
-        let mut message = format!("the program crashed with {name} in a thread on rank {}", self.place);
+        let mut message = format!("the program crashed with {name} in a thread on rank {}", self.rank());
         let registers = &self.context.registers;
         if signal.is_fault() {
             message += &format!(
@@ -258,16 +320,4 @@ impl Thread {
         }
         report::say(&message);
     }
-}
-
-/// Returns false if `should_stop` becomes true before the thread is back. It must be after any signal.
-fn await_arrival(pending: &Pending, should_stop: impl Fn() -> bool) -> bool {
-    while pending.has_arrived.load(SeqCst) == 0 {
-        if should_stop() {
-            return false;
-        }
-        // The loop checks why the sleep has ended.
-        let _ = cpu::sleep(&should_stop, || cpu::wait_interruptibly(&pending.has_arrived, 0));
-    }
-    true
 }

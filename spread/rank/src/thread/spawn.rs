@@ -6,15 +6,19 @@ use std::ffi::{c_int, c_void};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use rustix::io::{Errno, Result};
 
 use super::Thread;
 use super::pause::Pause;
+use crate::cpu::RESTART;
+use crate::memory::image::{self, Image};
 use crate::report::{self, OrFail};
+use crate::robust::RobustList;
 use crate::runners::{self, Runner};
-use crate::{cpu, lock, memory};
+use crate::wire::Order;
+use crate::{cpu, job, lock, memory, peer};
 
 /// The flags of clone(2) for a thread and for vfork(2), and those that any kind of child may have.
 const THREAD: i32 =
@@ -44,6 +48,7 @@ impl Thread {
         let signals = if is_thread { self.signals.for_new_thread() } else { self.signals.for_new_process() };
         let mut child = Self::new(self.process, Runner::new(), self.context.clone(), signals);
         child.context.finish_call(Ok(0));
+        child.context.robust_list = RobustList::default();
         child.tid_address = if_set(libc::CLONE_CHILD_CLEARTID, child_word);
         if stack != 0 {
             child.context.registers.rsp = stack;
@@ -56,16 +61,20 @@ impl Thread {
         if is_thread {
             self.start(child, words)
         } else if flags & !(libc::CSIGNAL | libc::CLONE_PIDFD) == VFORK {
+            // The child has no seat, and so could not be told to stop for a move.
+            let _pin = self.seat.is_some().then(|| self.process.moves.reside().pin());
             child.run_while_parent_waits(flags, if_set(libc::CLONE_PIDFD, parent_word))
         } else if flags & !OPTIONAL == libc::SIGCHLD {
             let id = self.fork()?;
             if id == 0 {
+                child.process = Box::leak(Box::new(self.process.for_child()));
                 child.runner.cpu.attach();
                 self.process.cpus.inherit(self.id(), child.id());
                 // The old value refers to what the child has forgotten.
                 std::mem::forget(std::mem::replace(self, child));
                 // This may fault at the end of a file, which the child survives only once it is attached.
                 lock(&self.process.space).make_private();
+                self.take_seat(0);
                 memory::write_optional(words[1], &self.id())?;
             } else {
                 memory::write_optional(words[0], &(id as u32))?;
@@ -107,6 +116,7 @@ impl Thread {
         extern "C" fn run(child: *mut c_void) -> c_int {
             // SAFETY: the owner of the value is suspended.
             let child = unsafe { &mut *child.cast::<Thread>() };
+            job::table().own_time().clear();
             child.runner.cpu.attach();
             child.run() as c_int
         }
@@ -118,31 +128,48 @@ impl Thread {
             check(unsafe { libc::clone(run, top.cast(), flags, (&raw mut self).cast(), &raw mut pidfd) })
         };
         let id = cpu::idly(|| cpu::with_signals_blocked(clone))?;
+        if peer::is_link_abandoned() {
+            report::fail("the child of a vfork was killed on another rank, and its parent cannot continue");
+        }
+        image::if_away(|image| image.peer.tell(Order::Dismiss { thread: id as i32 }));
         memory::write_optional(pidfd_address, &pidfd).map(|()| id)
     }
 
     /// The kernel copies private memory on write. It cannot do that for shared pages, so the child gets a copy
     /// of all of those at once.
     fn fork(&self) -> Result<usize> {
-        let space = lock(&self.process.space);
+        let mut space = lock(&self.process.space);
         let mut pause = space.is_shared().then(|| Pause::begin(self.peers(), &space));
         let snapshots = memory::shared().snapshot();
         if let Some(pause) = &mut pause {
             pause.resume_other_ranks();
         }
-        let forked = snapshots.and_then(|snapshots| Ok((self.fork_with_locks()?, snapshots)));
-        drop(pause);
-        let (id, snapshots) = forked.inspect_err(|errno| {
+        let snapshots = snapshots.inspect_err(|errno| {
             report::warn(&format!(
                 "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or \
                  system"
             ));
         })?;
+        let mut current = image::hold_exclusively();
+        let Some(child_image) = current.as_deref().map_or(Some(None), |image| image.fork().map(Some)) else {
+            // The kernel of rank 0 decides whether the fork fails.
+            drop((current, pause, space));
+            return self.come_home().and(Err(RESTART));
+        };
+        let lineage = space.lineage.bequeath();
+        let id = self.fork_with_locks()?;
         if id == 0 {
+            let socket = child_image.as_ref().map(|image: &Image| image.peer.socket());
+            let kept = self.process.job_descriptors().chain([self.process.executable.file.as_raw_fd()]);
+            report::leave_job(&Vec::from_iter(kept.chain(socket)));
+            image::USES_RECORD_LOCKS.store(false, SeqCst);
+            // The parent's image refers to the link that has just been closed.
+            std::mem::forget(std::mem::replace(&mut *current, child_image.map(Arc::new)));
+            space.lineage = lineage;
             runners::registry().clear();
             memory::shared().replace_by(snapshots);
-            report::leave_job(self.process.executable.file.as_raw_fd());
             memory::board().is_spread.store(false, SeqCst);
+            job::table().own_time().clear();
         }
         Ok(id)
     }

@@ -3,12 +3,13 @@
 use rustix::io::{Errno, Result};
 
 use super::Thread;
-use crate::cpu::{Call, RESTART};
-use crate::futex::{self, Operation, Wait, Wake};
-use crate::memory::{self, Stage};
+use crate::cpu::{self, Call, RESTART};
+use crate::futex::{self, Operation, Place, Wait, Wake};
+use crate::memory::{self, Stage, image};
+use crate::report::OrFail;
+use crate::robust::RobustList;
+use crate::wire::Order;
 
-/// The kernel's limit on the length of a list of robust mutexes.
-const ROBUST_MUTEXES_MAX: usize = 2048;
 const ALL: u32 = i32::MAX as u32;
 
 fn owner(word: u32) -> u32 {
@@ -21,24 +22,61 @@ impl Thread {
         Stage::current() >= Stage::HeaderShared
     }
 
-    pub(super) fn futex(&self, call: Call) -> Result<usize> {
-        if !Self::shares_futexes() {
+    pub(super) fn futex(&mut self, call: Call) -> Result<usize> {
+        let place = Place::of(call);
+        if matches!(place, Place::RankZero) {
             return futex::pass_on(call);
         }
-        match Operation::of(call) {
-            Operation::Wait(wait) => {
-                let _announcement = self.process.futex_table().announce(wait.word);
-                wait.perform(0)
+        let moves = &self.process.moves;
+        let residence = self.seat.is_some().then(|| moves.reside());
+        if image::current().is_some() {
+            drop(residence);
+            // Otherwise the process has left since the thread began this call.
+            if matches!(place, Place::Home) {
+                self.come_home()?;
             }
+            return Err(RESTART);
+        }
+        match Operation::of_thread(&mut self.context) {
+            Operation::Wait(wait) => self.sleep(wait),
             Operation::Wake(wake) => Ok(self.wake(wake) as usize),
-            Operation::Other => self.perform_rare_futex(call),
+            Operation::Other => {
+                let _pin = residence.map(|residence| residence.pin());
+                if Self::shares_futexes() { self.perform_rare_futex(call) } else { futex::pass_on(call) }
+            }
+        }
+    }
+
+    /// Sleeps on rank 0, until a move of the process makes the thread continue its sleep elsewhere.
+    fn sleep(&mut self, wait: Wait) -> Result<usize> {
+        let _announcement = Self::shares_futexes().then(|| self.process.futex_table().announce(wait.word));
+        if self.seat.is_none() || Stage::current() == Stage::Shared {
+            return wait.perform(0);
+        }
+        match cpu::sleep(|| self.process.moves.is_moving(), || wait.perform(0)) {
+            Err(Errno::INTR | RESTART) => {
+                self.context.deadline = wait.deadline;
+                Err(self.end_sleep())
+            }
+            result => result,
+        }
+    }
+
+    /// Returns the error of a sleep that a signal or a move has interrupted. Linux restarts one after a handler
+    /// only if it has no timeout.
+    pub(super) fn end_sleep(&self) -> Errno {
+        match self.signals.flags_of_next_handler(self.signals.mask) {
+            Some(flags) if self.context.deadline.is_some() || flags & libc::SA_RESTART == 0 => Errno::INTR,
+            _ => RESTART,
         }
     }
 
     fn wake(&self, wake: Wake) -> u32 {
         let woken = wake.perform();
-        let rest = wake.after(woken).filter(|_| Self::shares_futexes());
-        woken + rest.map_or(0, |rest| self.process.wake(rest, 0))
+        match wake.after(woken) {
+            Some(rest) if Self::shares_futexes() => woken + self.process.wake(rest, 0),
+            _ => woken,
+        }
     }
 
     /// Completes a call that has woken some sleepers on the thread's own rank.
@@ -111,7 +149,11 @@ impl Thread {
 
     fn wake_one(&self, word: usize) {
         if memory::is_shareable(word) {
-            self.wake(Wake::any(word, 1));
+            // A sleeper that is on its way to another rank will find the changed word there.
+            let wake = Wake::any(word, 1);
+            if image::if_away(|image| image.peer.tell(Order::Wake(wake))).is_none() {
+                self.wake(wake);
+            }
         } else {
             // Like the kernel, this ignores an invalid address.
             let _ = Call::new(libc::SYS_futex, &[word, libc::FUTEX_WAKE as usize, 1]).make();
@@ -124,16 +166,20 @@ impl Thread {
         }
     }
 
+    pub(super) fn set_robust_list(&mut self, call: Call) -> Result<usize> {
+        call.make()?;
+        self.context.robust_list = RobustList(call.arguments[0]);
+        if let Some(seat) = &self.seat {
+            seat.set_robust_list(self.context.robust_list);
+        }
+        Ok(0)
+    }
+
     /// Does the work of the kernel's `exit_robust_list`.
     pub(super) fn abandon_robust_mutexes(&self) {
-        let Ok(Some([first, offset, pending])) = memory::read_optional::<[usize; 3]>(self.robust_list) else {
-            return;
-        };
-        // The lowest bit of a link marks a priority-inheriting mutex.
-        let links = std::iter::successors(Some(first), |link| memory::read(link & !1).ok());
-        let held = links.take(ROBUST_MUTEXES_MAX).take_while(|link| link & !1 != self.robust_list);
-        for link in held.collect::<Vec<_>>().into_iter().chain((pending != 0).then_some(pending)) {
-            let word = (link & !1).wrapping_add(offset);
+        // The kernel must not follow the list once another thread may have freed it.
+        RobustList::default().register().or_fail("end a thread");
+        for word in self.context.robust_list.words() {
             let is_own = |value| owner(value) == self.id() as u32;
             let abandoned =
                 |value| is_own(value).then_some(value & libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED);

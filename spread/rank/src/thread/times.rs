@@ -8,7 +8,8 @@ use rustix::process::{Resource, getrlimit};
 use super::Thread;
 use crate::clocks::SECOND;
 use crate::cpu::Call;
-use crate::{memory, report};
+use crate::peers::Peers;
+use crate::{job, memory, report};
 
 const NANOS_PER_TICK: i64 = SECOND / 100;
 const NANOS_PER_MICROSECOND: i64 = 1000;
@@ -16,6 +17,8 @@ const NANOS_PER_MICROSECOND: i64 = 1000;
 const CLOCK_KIND_BITS: i32 = 3;
 const THREAD_CLOCK: i32 = 4;
 const DESCRIPTOR_CLOCK: i32 = 3;
+/// The offset of `si_pid` in `siginfo_t`.
+const SIGNAL_SENDER_OFFSET: usize = 16;
 
 /// Each departure checks this, because the limit may be inherited, or set by another process.
 pub(super) fn warn_of_cpu_limit() {
@@ -25,9 +28,9 @@ pub(super) fn warn_of_cpu_limit() {
 }
 
 impl Thread {
-    /// Keeps the thread on rank 0 if a successful call has set up a timer of CPU time. The kernel counts only
-    /// the time on its own machine, so the timer might otherwise never expire.
-    pub(super) fn stay_for_cpu_timer(&self, call: Call) {
+    /// Keeps the thread on rank 0 if a call sets up a timer of CPU time. The kernel counts only the time on its
+    /// own machine, so the timer might otherwise never expire.
+    pub(super) fn stay_for_cpu_timer(&self, call: Call) -> Result<()> {
         let [kind, setting, ..] = call.arguments;
         let counts_cpu_time = match (call.number, kind as i32) {
             (libc::SYS_setitimer, libc::ITIMER_VIRTUAL | libc::ITIMER_PROF) => {
@@ -45,38 +48,87 @@ impl Thread {
                 "a timer of CPU time counts only the time on rank 0, so the thread that has set it stays \
                  there; use a timer of real time",
             );
+            self.confine()?;
             seat.confine();
         }
+        Ok(())
     }
 
     /// Corrects the result of a successful call.
-    pub(super) fn add_remote_cpu_time(&self, call: Call) -> Result<()> {
-        let Some(peers) = self.peers() else { return Ok(()) };
+    pub(super) fn add_remote_cpu_time(&self, call: Call, result: usize) -> Result<()> {
+        let table = job::table();
+        let of_process = || table.own_time().own.load(SeqCst) + self.peers().map_or(0, Peers::cpu_nanos);
+        let of_children = || table.own_time().children.load(SeqCst);
         let of_thread = |id| self.process.seats.find(id).map_or(0, |seat| seat.remote_nanos.load(SeqCst));
-        let [subject, result, ..] = call.arguments;
-        // A timespec and a timeval differ only in the unit of their second field.
-        let add = |nanos: i64, unit: i64| {
-            let [seconds, fraction] = memory::read::<[i64; 2]>(result)?;
-            let total = seconds * SECOND + fraction * unit + nanos;
-            memory::write(result, &[total / SECOND, total % SECOND / unit])
-        };
+        let [subject, output, ..] = call.arguments;
         match (call.number, subject as i32) {
-            (libc::SYS_clock_gettime, libc::CLOCK_PROCESS_CPUTIME_ID) => add(peers.cpu_nanos(), 1),
-            (libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID) => add(of_thread(self.id()), 1),
-            (libc::SYS_clock_gettime, clock @ ..0) if clock & DESCRIPTOR_CLOCK != DESCRIPTOR_CLOCK => {
-                match (!clock >> CLOCK_KIND_BITS, clock & THREAD_CLOCK != 0) {
-                    (0, true) => add(of_thread(self.id()), 1),
-                    (id, true) => add(of_thread(id), 1),
-                    (id, false) if id == 0 || id as u32 == std::process::id() => add(peers.cpu_nanos(), 1),
-                    _ => Ok(()),
-                }
+            (libc::SYS_clock_gettime, libc::CLOCK_PROCESS_CPUTIME_ID) => {
+                add_to_timespec(output, of_process())
             }
-            (libc::SYS_getrusage, libc::RUSAGE_SELF) => add(peers.cpu_nanos(), NANOS_PER_MICROSECOND),
-            (libc::SYS_getrusage, libc::RUSAGE_THREAD) => add(of_thread(self.id()), NANOS_PER_MICROSECOND),
+            (libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID) => {
+                add_to_timespec(output, of_thread(self.id()))
+            }
+            (libc::SYS_clock_gettime, clock @ ..0) if clock & DESCRIPTOR_CLOCK != DESCRIPTOR_CLOCK => {
+                let nanos = match (!clock >> CLOCK_KIND_BITS, clock & THREAD_CLOCK != 0) {
+                    (0, true) => of_thread(self.id()),
+                    (id, true) => of_thread(id),
+                    (id, false) if id == 0 || id as u32 == std::process::id() => of_process(),
+                    (id, false) if is_child(id) => table.time_of(id as u32).own.load(SeqCst),
+                    _ => 0,
+                };
+                add_to_timespec(output, nanos)
+            }
+            (libc::SYS_getrusage, libc::RUSAGE_SELF) => add_to_usage(output, of_process()),
+            (libc::SYS_getrusage, libc::RUSAGE_CHILDREN) => add_to_usage(output, of_children()),
+            (libc::SYS_getrusage, libc::RUSAGE_THREAD) => add_to_usage(output, of_thread(self.id())),
             (libc::SYS_times, _) if subject != 0 => {
-                memory::write(subject, &(memory::read::<i64>(subject)? + peers.cpu_nanos() / NANOS_PER_TICK))
+                let [user, system, children_user, children_system] = memory::read::<[i64; 4]>(subject)?;
+                let user = user + of_process() / NANOS_PER_TICK;
+                memory::write(
+                    subject,
+                    &[user, system, children_user + of_children() / NANOS_PER_TICK, children_system],
+                )
+            }
+            (libc::SYS_wait4, _) => account_for_child(result as i32, call.arguments[3]),
+            (libc::SYS_waitid, _) if call.arguments[2] != 0 => {
+                account_for_child(memory::read(call.arguments[2] + SIGNAL_SENDER_OFFSET)?, call.arguments[4])
             }
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether a process is a child that has not been waited for.
+fn is_child(id: i32) -> bool {
+    let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL;
+    Call::new(libc::SYS_waitid, &[libc::P_PID as usize, id as usize, 0, options as usize]).make().is_ok()
+}
+
+/// Completes the usage of a child that a wait has reported, and takes over its time if it is gone.
+fn account_for_child(id: i32, usage: usize) -> Result<()> {
+    let table = job::table();
+    let nanos = if id > 0 { table.time_of(id as u32).total() } else { 0 };
+    if nanos != 0 && !is_child(id) {
+        table.own_time().children.fetch_add(nanos, SeqCst);
+    }
+    add_to_usage(usage, nanos)
+}
+
+fn add_to_timespec(address: usize, nanos: i64) -> Result<()> {
+    add(address, nanos, 1)
+}
+
+/// Adds to the user time of a `struct rusage`, unless the pointer is null.
+fn add_to_usage(address: usize, nanos: i64) -> Result<()> {
+    add(address, nanos, NANOS_PER_MICROSECOND)
+}
+
+/// A timespec and a timeval differ only in the unit of their second field.
+fn add(address: usize, nanos: i64, unit: i64) -> Result<()> {
+    if address == 0 || nanos == 0 {
+        return Ok(());
+    }
+    let [seconds, fraction] = memory::read::<[i64; 2]>(address)?;
+    let total = (seconds * SECOND + fraction * unit).saturating_add(nanos);
+    memory::write(address, &[total / SECOND, total % SECOND / unit])
 }

@@ -3,6 +3,7 @@
 mod fixture;
 mod hosts;
 mod private;
+mod processes;
 mod threads;
 
 use std::io::Write;
@@ -93,7 +94,11 @@ fn constructs_work_on_two_ranks_of_two_threads() {
 
 #[test]
 fn constructs_work_while_threads_move_at_random() {
-    hosts_with("constructs").assert_native_output("MOVES=1", "--threads 2 --distribute random", "constructs");
+    hosts_with("constructs").assert_native_output(
+        "MOVES=1",
+        "--threads 2 --distribute random-threads",
+        "constructs",
+    );
 }
 
 #[test]

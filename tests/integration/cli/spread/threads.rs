@@ -13,7 +13,7 @@ use super::hosts::{Hosts, SOURCES};
 use crate::cli::programs::command;
 
 /// These options keep even the first thread on rank 1.
-const REMOTE: &str = "--threads 1 --distribute remote";
+const REMOTE: &str = "--threads 1 --distribute remote-threads";
 /// Each scenario of `stress.c` lasts until its threads have moved this often.
 const MOVES: &str = "MOVES=12";
 /// With `--ports 7100`, bash reaches rank 1 through this path.
@@ -79,7 +79,7 @@ fn go_program_works_while_threads_move_at_random() {
     build.arg(hosts.sandbox.path("bin/channels")).arg("channels.go").current_dir(SOURCES);
     // The first build on a machine also compiles the standard library.
     run_within(&mut build, 5 * TIMEOUT).unwrap();
-    hosts.assert_native_output("", "--threads 2 --distribute random", "channels");
+    hosts.assert_native_output("", "--threads 2 --distribute random-threads", "channels");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn threads_that_only_compute_leave_a_busy_rank_by_default() {
 fn locks_signals_mappings_and_fork_work_while_threads_move_at_random() {
     let hosts = hosts_with_stress("random");
     for _ in 0..sample_size(1, 50) {
-        hosts.assert_native_output(MOVES, "--threads 2 --distribute random", "stress");
+        hosts.assert_native_output(MOVES, "--threads 2 --distribute random-threads", "stress");
     }
 }
 
@@ -103,7 +103,7 @@ fn locks_signals_mappings_and_fork_work_without_a_thread_on_rank_0() {
 #[test]
 fn locks_signals_mappings_and_fork_work_on_three_ranks() {
     let hosts = hosts_with_stress("three-ranks");
-    let options = "--nodes 3 -o memory=128M,failure_timeout_ms=10000 --threads 1 --distribute random";
+    let options = "--nodes 3 -o memory=128M,failure_timeout_ms=10000 --threads 1 --distribute random-threads";
     let mut job = hosts.command(0, &format!("{MOVES} scifs spread {options} -- stress"));
     assert_eq!(run_within(&mut job, 5 * TIMEOUT).unwrap(), hosts.run_natively(1, "stress"));
     hosts.assert_nothing_is_left();
@@ -113,7 +113,7 @@ fn locks_signals_mappings_and_fork_work_on_three_ranks() {
 fn program_sees_the_cpus_of_all_ranks() {
     let hosts = with_threads(Hosts::new("cpus"));
     // The mask of so many CPUs has more than one word.
-    for distribution in ["auto", "remote"] {
+    for distribution in ["auto", "remote-threads", "remote"] {
         hosts.assert_native_output(
             "CPUS=70",
             &format!("--threads 35 --distribute {distribution}"),

@@ -1,40 +1,79 @@
-//! Finds the pages of anonymous memory that have been touched. A heap is far too large to be read instead.
+//! Finds the pages that have been touched, and who else has them. A heap is far too large to be read instead.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
 use linux_raw_sys::general::{PAGE_IS_PRESENT, PAGE_IS_SWAPPED, page_region, pm_scan_arg};
 use rustix::io::Errno;
-use scifs_client::sys::duplicate_at_high_number;
 use scifs_spread_abi::PAGE_BYTES;
+use zerocopy::{FromBytes, IntoBytes};
 
 use crate::cpu::Call;
 use crate::report;
 
 const PAGEMAP_SCAN: usize = 0xc060_6610;
 const REGIONS_PER_SCAN: usize = 512;
-/// The bits of an entry that say that its page is present or swapped.
-const ENTRY_IS_USED: u64 = 3 << 62;
 const ENTRIES_PER_READ: usize = 1 << 15;
 
+/// What the kernel knows of one page; see proc_pid_pagemap(5).
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes)]
+#[repr(transparent)]
+pub(crate) struct Entry(u64);
+
+impl Entry {
+    pub(crate) const UNUSED: Self = Self(0);
+    const PRESENT: u64 = 1 << 63;
+    const SWAPPED: u64 = 1 << 62;
+    const FILE: u64 = 1 << 61;
+    const EXCLUSIVE: u64 = 1 << 56;
+
+    fn is_used(self) -> bool {
+        self.0 & (Self::PRESENT | Self::SWAPPED) != 0
+    }
+
+    /// Returns whether the page is used, and is not that of a file.
+    pub(crate) fn is_anonymous(self) -> bool {
+        self.is_used() && self.0 & Self::FILE == 0
+    }
+
+    /// Returns whether another process maps the page too. This may be inexact for huge pages.
+    pub(crate) fn is_shared(self) -> bool {
+        self.0 & (Self::PRESENT | Self::EXCLUSIVE) == Self::PRESENT
+    }
+}
+
 #[derive(Debug)]
-pub(super) struct PageMap(File);
+pub(crate) struct PageMap(File);
 
 impl PageMap {
-    pub(super) fn open() -> io::Result<Self> {
-        let file = duplicate_at_high_number(File::open("/proc/thread-self/pagemap")?.as_fd())?;
-        report::guard(&file);
-        Ok(Self(file.into()))
+    pub(crate) fn open() -> io::Result<Self> {
+        Ok(Self(report::try_keep(&File::open("/proc/thread-self/pagemap")?)?.into()))
+    }
+
+    pub(crate) fn entries(&self, range: &Range<usize>) -> io::Result<Vec<Entry>> {
+        let mut entries = vec![Entry::UNUSED; range.len() / PAGE_BYTES];
+        self.0
+            .read_exact_at(entries.as_mut_bytes(), (range.start / PAGE_BYTES * size_of::<Entry>()) as u64)?;
+        Ok(entries)
+    }
+
+    /// Returns the parts of a range whose pages belong to no file, in order.
+    pub(crate) fn anonymous(&self, range: &Range<usize>) -> io::Result<Vec<Range<usize>>> {
+        let mut found = Vec::new();
+        for run in self.used(range)? {
+            found.extend(self.read(&run, Entry::is_anonymous)?);
+        }
+        Ok(found)
     }
 
     /// Returns the parts of a range whose pages are in memory or in swap, in order.
-    pub(super) fn used(&self, range: &Range<usize>) -> io::Result<Vec<Range<usize>>> {
+    pub(crate) fn used(&self, range: &Range<usize>) -> io::Result<Vec<Range<usize>>> {
         match self.scan(range) {
             // Linux has this command since 6.7.
-            Err(Errno::NOTTY) => self.read(range),
+            Err(Errno::NOTTY) => self.read(range, Entry::is_used),
             result => Ok(result?),
         }
     }
@@ -70,15 +109,12 @@ impl PageMap {
     }
 
     /// Reads an entry for each page, which takes about a second for each terabyte of addresses.
-    fn read(&self, range: &Range<usize>) -> io::Result<Vec<Range<usize>>> {
+    fn read(&self, range: &Range<usize>, is_wanted: fn(Entry) -> bool) -> io::Result<Vec<Range<usize>>> {
         let mut used = Vec::new();
-        let mut buffer = vec![[0; size_of::<u64>()]; ENTRIES_PER_READ];
         for start in range.clone().step_by(ENTRIES_PER_READ * PAGE_BYTES) {
-            let entries = &mut buffer[..ENTRIES_PER_READ.min((range.end - start) / PAGE_BYTES)];
-            self.0
-                .read_exact_at(entries.as_flattened_mut(), (start / PAGE_BYTES * size_of::<u64>()) as u64)?;
-            for (entry, page) in entries.iter().zip((start..).step_by(PAGE_BYTES)) {
-                if u64::from_ne_bytes(*entry) & ENTRY_IS_USED != 0 {
+            let step = start..range.end.min(start + ENTRIES_PER_READ * PAGE_BYTES);
+            for (entry, page) in self.entries(&step)?.into_iter().zip(step.step_by(PAGE_BYTES)) {
+                if is_wanted(entry) {
                     append(&mut used, page..page + PAGE_BYTES);
                 }
             }
@@ -124,6 +160,6 @@ mod tests {
         let map = PageMap::open().unwrap();
         let range = start..start + memory.len();
         assert_eq!(map.used(&range).unwrap(), expected);
-        assert_eq!(map.read(&range).unwrap(), expected);
+        assert_eq!(map.read(&range, Entry::is_used).unwrap(), expected);
     }
 }

@@ -1,0 +1,148 @@
+//! The table that all processes of a job share on rank 0.
+//!
+//! It is a memfd that is handed down through `fork` and `exec`. Any process can be killed at any time, so the
+//! table has no locks. It decides only where processes run and which CPU times they see.
+
+#![allow(unsafe_code)]
+
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+
+use rustix::fs::MemfdFlags;
+use rustix::fs::inotify::{self, CreateFlags};
+use rustix::io::FdFlags;
+use rustix::mm::{self, MapFlags, ProtFlags};
+use scifs_spread_abi::{JobDescriptors, RANKS_MAX};
+use scifs_spread_policy::Loads;
+
+use crate::report::{self, OrFail};
+
+/// The kernel's `PID_MAX_LIMIT`.
+const PROCESS_IDS: usize = 1 << 22;
+
+/// It is valid when zeroed.
+#[repr(C)]
+pub(crate) struct Table {
+    /// The CPU time of all processes on other ranks, in nanoseconds.
+    pub(crate) remote_work: AtomicI64,
+    /// A process other than the first has had threads, and has written the profile if the user wants one.
+    pub(crate) has_child_with_threads: AtomicBool,
+    /// The user has started the job with `OMP_NUM_THREADS`.
+    pub(crate) has_thread_count: AtomicBool,
+    /// The shortest time that a message has taken to another rank and back, or zero.
+    round_trip: AtomicI64,
+    /// The highest rate at which a process's memory has left rank 0, or zero.
+    bytes_per_second: AtomicI64,
+    loads: [AtomicU64; Loads::cells(RANKS_MAX)],
+    times: [RemoteTime; PROCESS_IDS],
+}
+
+/// The CPU time that the kernel of rank 0 does not know of, in nanoseconds. It outlasts `exec` and the death
+/// of its process.
+#[repr(C)]
+pub(crate) struct RemoteTime {
+    pub(crate) own: AtomicI64,
+    /// That of the descendants that have been waited for.
+    pub(crate) children: AtomicI64,
+}
+
+impl RemoteTime {
+    pub(crate) fn total(&self) -> i64 {
+        self.own.load(SeqCst).saturating_add(self.children.load(SeqCst))
+    }
+
+    pub(crate) fn clear(&self) {
+        self.own.store(0, SeqCst);
+        self.children.store(0, SeqCst);
+    }
+}
+
+struct Job {
+    table: &'static Table,
+    _file: OwnedFd,
+    watcher: Option<OwnedFd>,
+}
+
+static JOB: OnceLock<Job> = OnceLock::new();
+
+/// Creates and maps the table in the job's first program.
+pub(crate) fn create() -> JobDescriptors {
+    let file = rustix::fs::memfd_create("scifs-spread-job", MemfdFlags::CLOEXEC).or_fail("create a table");
+    rustix::fs::ftruncate(&file, size_of::<Table>() as u64).or_fail("create a table");
+    let table = report::keep(&file);
+    let watcher = inotify::init(CreateFlags::CLOEXEC).ok().map(|watcher| report::keep(&watcher));
+    let descriptors =
+        JobDescriptors { table: table.as_raw_fd(), watcher: watcher.as_ref().map(AsRawFd::as_raw_fd) };
+    adopt(table, watcher);
+    descriptors
+}
+
+/// Takes what the previous program has passed.
+pub(crate) fn inherit(descriptors: JobDescriptors) {
+    let take = |number| {
+        let file = report::inherit(number);
+        rustix::io::fcntl_setfd(&file, FdFlags::CLOEXEC).or_fail("inherit the job's descriptors");
+        report::guard(&file);
+        file
+    };
+    adopt(take(descriptors.table), descriptors.watcher.map(take));
+}
+
+fn adopt(file: OwnedFd, watcher: Option<OwnedFd>) {
+    let protection = ProtFlags::READ | ProtFlags::WRITE;
+    // SAFETY: the mapping replaces no other.
+    let table =
+        unsafe { mm::mmap(std::ptr::null_mut(), size_of::<Table>(), protection, MapFlags::SHARED, &file, 0) }
+            .or_fail("map the job's table");
+    // SAFETY: the table consists of atomics, and is never unmapped.
+    let table = unsafe { &*table.cast() };
+    JOB.get_or_init(|| Job { table, _file: file, watcher });
+}
+
+fn job() -> &'static Job {
+    JOB.get().expect("the table is mapped first")
+}
+
+/// Returns the job's instance of inotify. A user may have only 128, and so not one for each process. Nobody reads
+/// its events.
+pub(crate) fn watcher() -> Option<&'static OwnedFd> {
+    job().watcher.as_ref()
+}
+
+pub(crate) fn table() -> &'static Table {
+    job().table
+}
+
+impl Table {
+    pub(crate) fn loads<'a>(&'a self, cpus: &'a [u32]) -> Loads<'a> {
+        Loads::new(&self.loads[..Loads::cells(cpus.len())], cpus)
+    }
+
+    pub(crate) fn time_of(&self, process: u32) -> &RemoteTime {
+        &self.times[process as usize % PROCESS_IDS]
+    }
+
+    pub(crate) fn own_time(&self) -> &RemoteTime {
+        self.time_of(std::process::id())
+    }
+
+    pub(crate) fn round_trip(&self) -> Option<i64> {
+        Some(self.round_trip.load(SeqCst)).filter(|nanos| *nanos > 0)
+    }
+
+    pub(crate) fn bytes_per_second(&self) -> Option<f64> {
+        Some(self.bytes_per_second.load(SeqCst) as f64).filter(|rate| *rate > 0.0)
+    }
+
+    pub(crate) fn note_rate(&self, bytes_per_second: f64) {
+        self.bytes_per_second.fetch_max(bytes_per_second as i64, SeqCst);
+    }
+
+    pub(crate) fn note_round_trip(&self, nanos: i64) {
+        if self.round_trip().is_none_or(|shortest| nanos < shortest) {
+            self.round_trip.store(nanos, SeqCst);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! A worker on another rank, as a process of rank 0 uses it.
+//!
+//! No thread exists only to receive. One of those that wait for a reply reads the link, and hands the others
+//! theirs. A process with a single thread thus keeps a single thread, and wakes only once for each reply.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::clocks::Readings;
+use crate::cpu::{self, Call};
+use crate::features::Processor;
+use crate::link::{Key, Link, Receiver, Route, Sender};
+use crate::wire::{Change, Description, Envelope, Hello, Order, Reply, Welcome};
+use crate::{lock, memory, report};
+
+/// The launcher of a rank that has failed knows the cause, and gets this long to end the job with it first.
+const FAILURE_DELAY: Duration = Duration::from_secs(2);
+/// Changes with more data than this are sent without waiting for an order.
+const QUEUED_BYTES_MAX: usize = 192 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AttachError {
+    #[error("cannot read the job's key: {0}")]
+    Key(std::io::Error),
+    #[error(transparent)]
+    File(#[from] memory::FileError),
+    #[error(
+        "cannot connect to rank {rank} ({problem}); pass --ports with a range that the firewalls let through"
+    )]
+    Connect { rank: usize, problem: String },
+    #[error("rank {rank} cannot take part: {problem}")]
+    Refused { rank: usize, problem: String },
+    #[error(
+        "compared with that of rank 0, the processor of rank {rank} {difference}, so a thread could compute \
+         wrongly after a move; use machines of one kind"
+    )]
+    Processor { rank: usize, difference: String },
+}
+
+thread_local! {
+    /// The number of operations on links that this thread is in the middle of.
+    static USES: Cell<u32> = const { Cell::new(0) };
+}
+
+fn using_link<T>(operation: impl FnOnce() -> T) -> T {
+    USES.set(USES.get() + 1);
+    let result = operation();
+    USES.set(USES.get() - 1);
+    result
+}
+
+/// Returns whether the child of a vfork, which shares this thread's variables, has left a link unusable.
+pub(crate) fn is_link_abandoned() -> bool {
+    USES.get() > 0
+}
+
+/// Names a reply that may still be on its way.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Ticket(u64);
+
+#[derive(Debug)]
+struct Outbox {
+    sender: Sender,
+    next_ticket: u64,
+    /// These travel with the next order.
+    changes: Vec<Change>,
+    queued_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Inbox {
+    /// This is `None` while a thread is reading.
+    receiver: Option<Receiver>,
+    replies: BTreeMap<u64, Reply>,
+    /// The words on which the other waiting threads sleep, by their tickets.
+    sleepers: BTreeMap<u64, Arc<AtomicU32>>,
+    is_closed: bool,
+}
+
+fn wake(sleeper: Option<Arc<AtomicU32>>) {
+    if let Some(word) = sleeper {
+        word.store(1, SeqCst);
+        cpu::wake_all(&word);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) rank: usize,
+    pub(crate) node: Option<u32>,
+    pub(crate) cpus: u32,
+    pub(crate) address: SocketAddr,
+    socket: RawFd,
+    outbox: Mutex<Outbox>,
+    inbox: Mutex<Inbox>,
+}
+
+impl Peer {
+    /// Has a rank start a worker.
+    pub(crate) fn attach(
+        rank: usize,
+        addresses: &[SocketAddr],
+        key: &Key,
+        hello: &Hello,
+    ) -> Result<Self, AttachError> {
+        let (mut link, address) = Link::connect(addresses, key, Route::NEW_WORKER)
+            .map_err(|problem| AttachError::Connect { rank, problem })?;
+        let welcome =
+            link.trust().and_then(|()| link.sender.send(hello)).and_then(|()| link.receiver.receive());
+        let welcome: Welcome = welcome.unwrap_or_else(|error| Err(error.to_string()));
+        let Description { node, cpus, processor } =
+            welcome.map_err(|problem| AttachError::Refused { rank, problem })?;
+        if let Some(difference) = processor.difference_from(Processor::of_this_rank()) {
+            return Err(AttachError::Processor { rank, difference });
+        }
+        Ok(Self::new(rank, node, cpus, address, link))
+    }
+
+    /// Connects to a worker that this one has forked.
+    pub(crate) fn connect_to_child(&self, key: &Key, route: Route) -> Option<Self> {
+        let (link, address) = Link::connect(&[self.address], key, route).ok()?;
+        link.trust().ok()?;
+        Some(Self::new(self.rank, self.node, self.cpus, address, link))
+    }
+
+    fn new(rank: usize, node: Option<u32>, cpus: u32, address: SocketAddr, link: Link) -> Self {
+        let socket = link.socket().as_raw_fd();
+        let Link { sender, receiver } = link;
+        let outbox = Outbox { sender, next_ticket: 0, changes: Vec::new(), queued_bytes: 0 };
+        let inbox = Inbox {
+            receiver: Some(receiver),
+            replies: BTreeMap::new(),
+            sleepers: BTreeMap::new(),
+            is_closed: false,
+        };
+        Self { rank, node, cpus, address, socket, outbox: Mutex::new(outbox), inbox: Mutex::new(inbox) }
+    }
+
+    pub(crate) fn socket(&self) -> RawFd {
+        self.socket
+    }
+
+    /// Has the worker make a change before it performs any later order.
+    pub(crate) fn queue(&self, change: Change) {
+        let mut outbox = lock(&self.outbox);
+        outbox.queued_bytes += size_of::<Change>() + change.data_bytes();
+        outbox.changes.push(change);
+        if outbox.queued_bytes >= QUEUED_BYTES_MAX {
+            outbox.send(None, Order::Nothing);
+        }
+    }
+
+    pub(crate) fn tell(&self, order: Order) {
+        lock(&self.outbox).send(None, order);
+    }
+
+    pub(crate) fn ask(&self, order: Order) -> Ticket {
+        let mut outbox = lock(&self.outbox);
+        let ticket = outbox.next_ticket;
+        outbox.next_ticket += 1;
+        outbox.send(Some(ticket), order);
+        Ticket(ticket)
+    }
+
+    /// Returns `None` if this process has closed the link.
+    pub(crate) fn take_reply(&self, ticket: Ticket) -> Option<Reply> {
+        self.wait(&ticket, None);
+        lock(&self.inbox).replies.remove(&ticket.0)
+    }
+
+    /// Makes a round trip. The caller must prevent the closing of the link.
+    pub(crate) fn request(&self, order: Order) -> Reply {
+        self.take_reply(self.ask(order)).expect("the link is open")
+    }
+
+    /// Returns false if `should_stop` becomes true before the reply is there. It must be after any signal or
+    /// kick.
+    pub(crate) fn await_reply(&self, ticket: &Ticket, should_stop: &dyn Fn() -> bool) -> bool {
+        self.wait(ticket, Some(should_stop))
+    }
+
+    fn wait(&self, ticket: &Ticket, should_stop: Option<&dyn Fn() -> bool>) -> bool {
+        using_link(|| {
+            loop {
+                let mut inbox = lock(&self.inbox);
+                inbox.sleepers.remove(&ticket.0);
+                let is_over = inbox.is_closed || inbox.replies.contains_key(&ticket.0);
+                if is_over || should_stop.is_some_and(|should_stop| should_stop()) {
+                    // Somebody else has to go on reading.
+                    if inbox.receiver.is_some() {
+                        wake(inbox.sleepers.pop_first().map(|(_, word)| word));
+                    }
+                    return is_over;
+                }
+                if let Some(receiver) = inbox.receiver.take() {
+                    drop(inbox);
+                    self.receive(receiver, should_stop);
+                    continue;
+                }
+                let word = Arc::clone(inbox.sleepers.entry(ticket.0).or_default());
+                drop(inbox);
+                match should_stop {
+                    // The loop checks why the sleep has ended.
+                    Some(should_stop) => drop(cpu::sleep(should_stop, || cpu::wait_interruptibly(&word, 0))),
+                    None => cpu::wait_while(&word, |is_woken| is_woken == 0),
+                }
+            }
+        })
+    }
+
+    /// Delivers one reply, unless the thread is interrupted first, and gives the receiver back.
+    fn receive(&self, mut receiver: Receiver, should_stop: Option<&dyn Fn() -> bool>) {
+        let is_readable = match should_stop {
+            Some(should_stop) if !receiver.has_buffered_data() => {
+                let mut polled = libc::pollfd { fd: self.socket, events: libc::POLLIN, revents: 0 };
+                let poll = Call::new(libc::SYS_poll, &[&raw mut polled as usize, 1, usize::MAX]);
+                // poll(2) also fails if the program has lowered its limit on descriptors to zero.
+                let result = cpu::sleep(should_stop, || poll.make_interruptibly());
+                !matches!(result, Err(rustix::io::Errno::INTR | cpu::RESTART))
+            }
+            _ => true,
+        };
+        let message = is_readable.then(|| receiver.receive::<(u64, Reply)>());
+        let mut inbox = lock(&self.inbox);
+        match message {
+            Some(Ok((ticket, reply))) => {
+                inbox.replies.insert(ticket, reply);
+                wake(inbox.sleepers.remove(&ticket));
+            }
+            Some(Err(error)) if !inbox.is_closed => {
+                std::thread::sleep(FAILURE_DELAY);
+                let rank = self.rank;
+                report::fail(format!(
+                    "the connection to rank {rank} has ended ({error}); that rank may have failed, or the job is over"
+                ));
+            }
+            _ => {}
+        }
+        inbox.receiver = Some(receiver);
+    }
+
+    /// Ends the worker.
+    pub(crate) fn close(&self) {
+        lock(&self.inbox).is_closed = true;
+        lock(&self.outbox).sender.close();
+    }
+}
+
+impl Outbox {
+    fn send(&mut self, ticket: Option<u64>, order: Order) {
+        self.queued_bytes = 0;
+        let changes = std::mem::take(&mut self.changes);
+        let envelope = Envelope { ticket, clocks: Readings::now(), changes, order };
+        // Whoever waits for a reply notices if the link has ended.
+        let _ = using_link(|| self.sender.send(&envelope));
+    }
+}
