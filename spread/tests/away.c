@@ -224,6 +224,59 @@ static void one_of_two_computing_processes_leaves(void) {
     wait_for_child(other);
 }
 
+/* Each hole in inherited memory is a mapping of its own in the worker, and Linux allows 65,530 by default. */
+static void discard_every_other_page(void) {
+    await_departure();
+    for (size_t i = 0; i < word_count; i += 2 * PAGE / sizeof *words) {
+        CHECK(madvise(&words[i], PAGE, MADV_DONTNEED) == 0);
+    }
+    for (size_t i = 0; i < word_count; i += PAGE / sizeof *words) {
+        CHECK(words[i] == (i % (2 * PAGE / sizeof *words) == 0 ? 0 : (long)i + 1));
+    }
+}
+
+static void fill_and_let_a_child_discard(void) {
+    stay_on_rank_0();
+    fill_words(280 * MIB);
+    CHECK(wait_for_child(start_child(discard_every_other_page)) == 0);
+}
+
+static void worker_does_not_run_out_of_mappings(void) {
+    CHECK(wait_for_child(start_child(fill_and_let_a_child_discard)) == 0);
+}
+
+static void prepare_to_outlive_the_job(void) {
+    await_departure();
+    fill_words(4 * MIB);
+    report_worker();
+}
+
+static void say_that_it_has_survived(void) {
+    check_words();
+    CHECK(!is_remote() && puts("survived") >= 0);
+}
+
+static void sleep_beyond_the_job(void) {
+    prepare_to_outlive_the_job();
+    CHECK(getchar() == EOF);
+    say_that_it_has_survived();
+}
+
+static void compute_beyond_the_job(void) {
+    prepare_to_outlive_the_job();
+    while (is_remote()) compute_briefly();
+    CHECK(getchar() == EOF);
+    say_that_it_has_survived();
+}
+
+/* The test closes the standard input when the job has ended. */
+static void leave_children_behind(void) {
+    start_child(sleep_beyond_the_job);
+    start_child(compute_beyond_the_job);
+    receive_worker();
+    receive_worker();
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(child_is_born_away_in_a_worker_of_its_own),
@@ -234,6 +287,8 @@ int main(int, char **argv) {
         SCENARIO(rank_0_frees_the_memory_after_a_visit),
         SCENARIO(table_of_a_parent_on_rank_0),
         SCENARIO(table_of_a_parent_that_is_away),
+        SCENARIO(worker_does_not_run_out_of_mappings),
+        SCENARIO(leave_children_behind),
         SCENARIO(only_computing_process_stays),
         SCENARIO(one_of_two_computing_processes_leaves),
     };

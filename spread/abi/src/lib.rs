@@ -92,13 +92,15 @@ pub struct Cluster {
 pub struct JobDescriptors {
     /// The table through which they place themselves.
     pub table: i32,
+    /// The pipe that calls them back to rank 0 when the job ends.
+    pub pipe: i32,
     /// An instance of inotify, unless the user had none left.
     pub watcher: Option<i32>,
 }
 
 impl JobDescriptors {
     pub fn all(self) -> impl Iterator<Item = i32> {
-        [self.table].into_iter().chain(self.watcher)
+        [self.table, self.pipe].into_iter().chain(self.watcher)
     }
 }
 

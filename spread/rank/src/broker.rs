@@ -157,6 +157,7 @@ impl Broker {
         let file = match self.sources.iter().position(|(id, _)| *id == source) {
             Some(index) => self.sources.remove(index).1,
             None if memory::may_have_file_of(store::FILE_BYTES) => {
+                self.tidy();
                 let file = File::from(rustix::fs::memfd_create("scifs-spread-store", MemfdFlags::CLOEXEC)?);
                 file.set_len(store::FILE_BYTES as u64)?;
                 file
@@ -181,7 +182,7 @@ impl Broker {
         }
     }
 
-    /// Forgets the sources of ended workers, except for those that they have used last.
+    /// Forgets the sources that no worker maps, except for those that were used last.
     pub(crate) fn tidy(&mut self) {
         let mut unused_bytes = 0;
         let mut unused_sources = 0;

@@ -166,6 +166,11 @@ impl Signal {
         self.number == KICK && self.code == libc::SI_QUEUE && self.errno == KICK_MARK
     }
 
+    fn is_curfew(&self) -> bool {
+        const POLL_IN: i32 = 1;
+        self.number == KICK && self.code == POLL_IN
+    }
+
     fn is_tick(&self) -> bool {
         self.number == KICK && self.code == libc::SI_TIMER && self.rest[0] == KICK_MARK as u64
     }
@@ -259,6 +264,7 @@ const KICKED: u32 = 3;
 /// The stash has a slot for one signal of any number, and one for each that is never blocked.
 const SLOTS: usize = 1 + OWN_SIGNALS.len();
 const KICK_ARRIVED: u32 = 1 << SLOTS;
+const CURFEW_ARRIVED: u32 = KICK_ARRIVED << 1;
 
 /// What a thread shares with its signal handler, and with those that kick it.
 #[derive(Debug)]
@@ -272,7 +278,7 @@ pub(crate) struct Core {
     program_thread_pointer: AtomicUsize,
     /// The function that the vDSO calls.
     read_clock: usize,
-    /// A bit for each slot of the stash that is in use, and [`KICK_ARRIVED`].
+    /// A bit for each slot of the stash that is in use, [`KICK_ARRIVED`] and [`CURFEW_ARRIVED`].
     pending: AtomicU32,
     state: AtomicU32,
     id: AtomicI32,
@@ -402,6 +408,8 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
     let Some(core) = core else { return pass_to_first_thread(signal) };
     if signal.is_kick() {
         core.pending.fetch_or(KICK_ARRIVED, SeqCst);
+    } else if signal.is_curfew() {
+        core.pending.fetch_or(CURFEW_ARRIVED, SeqCst);
     } else {
         core.stash(signal);
         core.is_blocked.store(true, Relaxed);
@@ -427,6 +435,18 @@ fn on_tick(core: Option<&Core>, signal: &Signal, saved: &UserContext) {
         core.is_blocked.store(true, Relaxed);
         // SAFETY: the thread is within `scifs_enter`.
         unsafe { scifs_leave(signal, saved) }
+    }
+}
+
+/// Returns whether the signal of the curfew has reached the calling thread. It interrupts all that the thread
+/// does until [`acknowledge_curfew`].
+pub(crate) fn has_curfew_arrived() -> bool {
+    core().pending.load(SeqCst) & CURFEW_ARRIVED != 0
+}
+
+pub(crate) fn acknowledge_curfew() {
+    if has_curfew_arrived() {
+        core().pending.fetch_and(!CURFEW_ARRIVED, SeqCst);
     }
 }
 

@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code)]
 
+use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,6 +18,7 @@ use rustix::mm::{self, MapFlags, ProtFlags};
 use scifs_spread_abi::{JobDescriptors, RANKS_MAX};
 use scifs_spread_policy::Loads;
 
+use crate::procfs;
 use crate::report::{self, OrFail};
 
 /// The kernel's `PID_MAX_LIMIT`.
@@ -29,6 +31,10 @@ pub(crate) struct Table {
     pub(crate) remote_work: AtomicI64,
     /// A process other than the first has had threads, and has written the profile if the user wants one.
     pub(crate) has_child_with_threads: AtomicBool,
+    /// The first process is exiting.
+    pub(crate) is_ending: AtomicBool,
+    /// A process has changed its privileges, so the other ranks accept no further ones.
+    pub(crate) is_retired: AtomicBool,
     /// The user has started the job with `OMP_NUM_THREADS`.
     pub(crate) has_thread_count: AtomicBool,
     /// The shortest time that a message has taken to another rank and back, or zero.
@@ -62,6 +68,7 @@ impl RemoteTime {
 struct Job {
     table: &'static Table,
     _file: OwnedFd,
+    pipe: OwnedFd,
     watcher: Option<OwnedFd>,
 }
 
@@ -73,9 +80,16 @@ pub(crate) fn create() -> JobDescriptors {
     rustix::fs::ftruncate(&file, size_of::<Table>() as u64).or_fail("create a table");
     let table = report::keep(&file);
     let watcher = inotify::init(CreateFlags::CLOEXEC).ok().map(|watcher| report::keep(&watcher));
-    let descriptors =
-        JobDescriptors { table: table.as_raw_fd(), watcher: watcher.as_ref().map(AsRawFd::as_raw_fd) };
-    adopt(table, watcher);
+    // One description for both directions never blocks an open, and never causes SIGPIPE.
+    let (end, _) = rustix::pipe::pipe().or_fail("create a pipe");
+    let pipe = File::options().read(true).write(true).open(procfs::link_to(end.as_raw_fd()));
+    let pipe = report::keep(&pipe.or_fail("open a pipe"));
+    let descriptors = JobDescriptors {
+        table: table.as_raw_fd(),
+        pipe: pipe.as_raw_fd(),
+        watcher: watcher.as_ref().map(AsRawFd::as_raw_fd),
+    };
+    adopt(table, pipe, watcher);
     descriptors
 }
 
@@ -87,10 +101,10 @@ pub(crate) fn inherit(descriptors: JobDescriptors) {
         report::guard(&file);
         file
     };
-    adopt(take(descriptors.table), descriptors.watcher.map(take));
+    adopt(take(descriptors.table), take(descriptors.pipe), descriptors.watcher.map(take));
 }
 
-fn adopt(file: OwnedFd, watcher: Option<OwnedFd>) {
+fn adopt(file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
     let protection = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: the mapping replaces no other.
     let table =
@@ -98,11 +112,16 @@ fn adopt(file: OwnedFd, watcher: Option<OwnedFd>) {
             .or_fail("map the job's table");
     // SAFETY: the table consists of atomics, and is never unmapped.
     let table = unsafe { &*table.cast() };
-    JOB.get_or_init(|| Job { table, _file: file, watcher });
+    JOB.get_or_init(|| Job { table, _file: file, pipe, watcher });
 }
 
 fn job() -> &'static Job {
     JOB.get().expect("the table is mapped first")
+}
+
+/// Returns the pipe of the [curfew](crate::curfew).
+pub(crate) fn pipe() -> &'static OwnedFd {
+    &job().pipe
 }
 
 /// Returns the job's instance of inotify. A user may have only 128, and so not one for each process. Nobody reads

@@ -6,7 +6,7 @@
 //!
 //! | Layer | Modules |
 //! |---|---|
-//! | Rank 0 | `thread`, `process`, `moves`, `job`, `placement`, `profile`, `peer`, `peers`, `meetings`, `signals` |
+//! | Rank 0 | `thread`, `process`, `moves`, `job`, `curfew`, `placement`, `profile`, `peer`, `peers`, `meetings`, `signals` |
 //! | Other ranks | `listener`, `broker`, `remote` |
 //! | Between ranks | `wire`, `link`, `futex`, `features`, `foresight` |
 //! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `robust`, `cpus`, `vdso` |
@@ -20,6 +20,7 @@ mod calls;
 mod clocks;
 mod cpu;
 mod cpus;
+mod curfew;
 mod elf;
 mod features;
 mod foresight;

@@ -15,6 +15,7 @@ use scifs_spread_policy::{Placement, ProcessSample};
 
 use crate::clocks::{self, SECOND, seconds};
 use crate::cpu::{self, Call};
+use crate::curfew::Pass;
 use crate::link::Key;
 use crate::memory::image::{self, DepartError, Image, Lineage};
 use crate::memory::{self, Stage};
@@ -22,7 +23,7 @@ use crate::peer::{AttachError, Peer};
 use crate::process::Process;
 use crate::robust::RobustList;
 use crate::wire::{Activity, Hello, Order, Reply};
-use crate::{job, lock, procfs, report, runners};
+use crate::{curfew, job, lock, procfs, report, runners};
 
 /// A process reviews its place at these intervals while it runs. Elsewhere, a review takes a round trip.
 const HOME_INTERVAL: i64 = SECOND / 50;
@@ -57,6 +58,8 @@ pub(crate) struct Moves {
     pins: AtomicU32,
     /// The process stays on rank 0 for the rest of its program.
     is_confined: AtomicBool,
+    /// The worker has asked it to return.
+    pub(crate) is_called_home: AtomicBool,
     may_spread_threads: AtomicBool,
     /// The calls since the last review that take a round trip when the process is away.
     pub(crate) calls: AtomicU32,
@@ -113,6 +116,7 @@ impl Moves {
             is_moving: 0.into(),
             pins: 0.into(),
             is_confined: false.into(),
+            is_called_home: false.into(),
             may_spread_threads: false.into(),
             calls: 0.into(),
             next_review: next_review.into(),
@@ -228,6 +232,8 @@ impl Process {
         let can_move = Stage::current() < Stage::Moving
             && !is_spread
             && !moves.is_confined.load(SeqCst)
+            && !job::table().is_retired.load(SeqCst)
+            && !curfew::has_begun()
             && !self.is_retired()
             && moves.pins.load(SeqCst) == 0;
         let size = moves.cpus.len();
@@ -325,6 +331,7 @@ impl Process {
                 .report_staying(&"it has a limit on its memory or its CPU time, or a timer of the latter");
         }
         match self.depart(rank, space.lineage) {
+            Err(_) if curfew::has_begun() => {}
             Ok(image) => *current = Some(Arc::new(image)),
             Err(error) => {
                 self.moves.hold();
@@ -334,6 +341,8 @@ impl Process {
     }
 
     fn depart(&self, rank: usize, lineage: Lineage) -> Result<Image, DepartError> {
+        let pass = Pass::take()?;
+        pass.subscribe();
         let key = Key::read(&self.settings.job_file).map_err(AttachError::Key)?;
         let shared = memory::shared();
         let tick = self.moves.interval(true);
@@ -342,7 +351,7 @@ impl Process {
         // Waiting for a CPU says nothing about the link.
         let unhindered_now = || clocks::now() - procfs::nanos_without_cpu();
         let start = unhindered_now();
-        let (image, bytes) = Image::depart(peer, key, lineage, &self.executable.link)?;
+        let (image, bytes) = Image::depart(peer, pass, key, lineage, &self.executable.link)?;
         if bytes >= MEASURED_BYTES_MIN {
             job::table().note_rate(bytes as f64 / seconds(unhindered_now() - start));
         }

@@ -91,12 +91,19 @@ fn wake(sleeper: Option<Arc<AtomicU32>>) {
     }
 }
 
+/// The machine of a worker; see [`Description`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Host {
+    pub(crate) node: Option<u32>,
+    pub(crate) cpus: u32,
+    pub(crate) memory_bytes: usize,
+    pub(crate) address: SocketAddr,
+}
+
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) rank: usize,
-    pub(crate) node: Option<u32>,
-    pub(crate) cpus: u32,
-    pub(crate) address: SocketAddr,
+    pub(crate) host: Host,
     socket: RawFd,
     outbox: Mutex<Outbox>,
     inbox: Mutex<Inbox>,
@@ -115,22 +122,22 @@ impl Peer {
         let welcome =
             link.trust().and_then(|()| link.sender.send(hello)).and_then(|()| link.receiver.receive());
         let welcome: Welcome = welcome.unwrap_or_else(|error| Err(error.to_string()));
-        let Description { node, cpus, processor } =
+        let Description { node, cpus, memory_bytes, processor } =
             welcome.map_err(|problem| AttachError::Refused { rank, problem })?;
         if let Some(difference) = processor.difference_from(Processor::of_this_rank()) {
             return Err(AttachError::Processor { rank, difference });
         }
-        Ok(Self::new(rank, node, cpus, address, link))
+        Ok(Self::new(rank, Host { node, cpus, memory_bytes, address }, link))
     }
 
     /// Connects to a worker that this one has forked.
     pub(crate) fn connect_to_child(&self, key: &Key, route: Route) -> Option<Self> {
-        let (link, address) = Link::connect(&[self.address], key, route).ok()?;
+        let (link, _) = Link::connect(&[self.host.address], key, route).ok()?;
         link.trust().ok()?;
-        Some(Self::new(self.rank, self.node, self.cpus, address, link))
+        Some(Self::new(self.rank, self.host, link))
     }
 
-    fn new(rank: usize, node: Option<u32>, cpus: u32, address: SocketAddr, link: Link) -> Self {
+    fn new(rank: usize, host: Host, link: Link) -> Self {
         let socket = link.socket().as_raw_fd();
         let Link { sender, receiver } = link;
         let outbox = Outbox { sender, next_ticket: 0, changes: Vec::new(), queued_bytes: 0 };
@@ -140,7 +147,7 @@ impl Peer {
             sleepers: BTreeMap::new(),
             is_closed: false,
         };
-        Self { rank, node, cpus, address, socket, outbox: Mutex::new(outbox), inbox: Mutex::new(inbox) }
+        Self { rank, host, socket, outbox: Mutex::new(outbox), inbox: Mutex::new(inbox) }
     }
 
     pub(crate) fn socket(&self) -> RawFd {

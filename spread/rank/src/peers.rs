@@ -57,7 +57,8 @@ impl Peers {
             attempts.into_iter().map(|it| it.join().expect("a panic ends the process")).collect();
         let peers: Vec<Peer> = results.into_iter().collect::<Result<_, _>>()?;
         for peer in &peers {
-            if peer.node == Some(own_node) || peers.iter().filter(|other| other.node == peer.node).count() > 1
+            if peer.host.node == Some(own_node)
+                || peers.iter().filter(|other| other.host.node == peer.host.node).count() > 1
             {
                 peer.tell(Order::ShareNode);
             }

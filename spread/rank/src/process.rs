@@ -16,14 +16,14 @@ use crate::futex::{Table, Wake};
 use crate::link::Key;
 use crate::loader::Executable;
 use crate::meetings::Meetings;
-use crate::memory::{self, ClusterFile, Stage};
+use crate::memory::{self, ClusterFile, Stage, image};
 use crate::moves::Moves;
 use crate::peer::AttachError;
 use crate::peers::{self, Peers};
 use crate::placement::{self, Placer, Seats};
 use crate::report::{self, OrFail};
 use crate::space::Space;
-use crate::{job, lock};
+use crate::{curfew, job, lock};
 
 /// The placer is locked before the seats and the space, and those before anything in the peers.
 #[derive(Debug)]
@@ -83,10 +83,10 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
         memory::shared().attach(file);
         for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
-            *addresses = vec![peer.address];
+            *addresses = vec![peer.host.address];
         }
         let cpus =
-            [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.cpus)).collect();
+            [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.host.cpus)).collect();
         settings.cluster.get_or_insert_with(|| Cluster {
             cpus,
             memory_bytes,
@@ -305,6 +305,7 @@ impl Process {
             report::warn("the program has changed its privileges, so it continues without the other ranks");
         }
         if let Some(key) = key {
+            job::table().is_retired.store(true, SeqCst);
             peers::retire(&self.settings, &key);
         }
         self.is_retired.store(true, SeqCst);
@@ -327,6 +328,10 @@ impl Process {
     /// Prints the last messages before the process exits.
     pub(crate) fn finish(&self) {
         self.moves.release();
+        if self.settings.is_first_process() {
+            image::if_away(|image| image.pass.waive());
+            curfew::impose();
+        }
         let Some(peers) = self.peers() else { return };
         let table = job::table();
         let has_own_profile = self.has_threads.load(SeqCst) || self.seats.moves_first_thread();

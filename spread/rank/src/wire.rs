@@ -37,6 +37,8 @@ pub(crate) struct Description {
     /// The node whose pages the worker maps, if any.
     pub(crate) node: Option<u32>,
     pub(crate) cpus: u32,
+    /// The RAM of the machine.
+    pub(crate) memory_bytes: usize,
     pub(crate) processor: Processor,
 }
 
@@ -203,6 +205,8 @@ pub(crate) struct Arrival {
     pub(crate) reason: Reason,
     pub(crate) inputs: Inputs,
     pub(crate) feedback: Feedback,
+    /// The worker is running out of mappings.
+    pub(crate) is_crowded: bool,
     /// The time for which the thread was on the rank, and its CPU time there.
     pub(crate) stay_nanos: i64,
     pub(crate) cpu_nanos: i64,

@@ -201,7 +201,8 @@ fn examine(directory: &OwnedFd, name: &[u8]) -> Option<Fact> {
         Ok(status) if !FileType::from_raw_mode(status.st_mode).is_symlink() => Finding::NoLink,
         _ => return None,
     };
-    Some(Fact { stamp, name: name.to_vec().into(), finding })
+    let is_unchanged = Stamp::of(&rustix::fs::fstat(directory).ok()?) == stamp;
+    is_unchanged.then(|| Fact { stamp, name: name.to_vec().into(), finding })
 }
 
 /// The facts that the workers of a rank have in common. Each is a keyed hash of 128 bits, so one that two

@@ -94,6 +94,7 @@ impl Carrier {
                     reason,
                     inputs,
                     feedback,
+                    is_crowded: super::memory::IS_CROWDED.load(SeqCst),
                     stay_nanos,
                     cpu_nanos: cpu_nanos - cpu_before,
                 };

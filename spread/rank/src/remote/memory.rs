@@ -9,6 +9,8 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::fs::MemfdFlags;
 use rustix::io::Result;
@@ -27,6 +29,12 @@ use crate::wire::{Change, Offer, Page, SourceId};
 /// A mapping keeps its source alive, so a descriptor only saves a request to the broker.
 const OPEN_SOURCES_MAX: usize = 128;
 
+/// The default of `vm.max_map_count`.
+const USUAL_MAPPINGS_MAX: usize = 65_530;
+
+/// The worker has used half of its mappings.
+pub(super) static IS_CROWDED: AtomicBool = AtomicBool::new(false);
+
 /// An offer whose missing pages are on their way.
 struct Delivery {
     offer: Offer,
@@ -39,6 +47,8 @@ pub(super) struct Memory {
     empty_file: OwnedFd,
     sources: BTreeMap<SourceId, Rc<File>>,
     delivery: Option<Delivery>,
+    /// The changes that may follow before the mappings are counted again.
+    spare_changes: usize,
     /// The pages that have yet to return to rank 0.
     packed: VecDeque<Range<usize>>,
 }
@@ -80,7 +90,13 @@ impl Memory {
             memory::shared().set_fixed(addresses);
         }
         let empty_file = rustix::fs::memfd_create("scifs-spread-absent", MemfdFlags::CLOEXEC)?;
-        Ok(Self { empty_file, sources: BTreeMap::new(), delivery: None, packed: VecDeque::new() })
+        Ok(Self {
+            empty_file,
+            sources: BTreeMap::new(),
+            delivery: None,
+            spare_changes: USUAL_MAPPINGS_MAX / 8,
+            packed: VecDeque::new(),
+        })
     }
 
     pub(super) fn map(&self, range: &Range<usize>, protection: i32, is_absent: bool) -> Result<()> {
@@ -96,7 +112,14 @@ impl Memory {
     }
 
     /// Rank 0 has told the program that the change has been made, so a failure ends the process.
-    pub(super) fn apply(&self, change: Change) {
+    pub(super) fn apply(&mut self, change: Change) {
+        if change.data_bytes() == 0 {
+            self.expect_mappings();
+        }
+        if matches!(change, Change::Unmap(_)) {
+            // A descriptor would keep a source in the store after its last mapping.
+            self.sources.clear();
+        }
         let result = match change {
             Change::Map { range, protection, is_absent } => self.map(&range, protection, is_absent),
             Change::Unmap(range) => Call::new(libc::SYS_munmap, &[range.start, range.len()]).make().map(drop),
@@ -120,6 +143,20 @@ impl Memory {
             }
         };
         result.or_fail("change the memory of a process; check vm.max_map_count and the free memory");
+    }
+
+    /// Prepares for a change that can split a mapping in three. The patchwork can thus have far more mappings
+    /// than the program. It starts afresh when the process has been on rank 0.
+    fn expect_mappings(&mut self) {
+        self.spare_changes = self.spare_changes.saturating_sub(1);
+        if self.spare_changes == 0 {
+            let limit = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+            let limit = limit.trim().parse().unwrap_or(USUAL_MAPPINGS_MAX);
+            let used =
+                std::fs::read("/proc/self/maps").unwrap_or_default().split(|byte| *byte == b'\n').count();
+            IS_CROWDED.store(used > limit / 2, SeqCst);
+            self.spare_changes = limit / 8;
+        }
     }
 
     /// Returns the indices of the pages whose data the rank lacks. If there are none, the pages are mapped.
@@ -152,6 +189,7 @@ impl Memory {
 
     /// Maps the pages of the last offer, given the data of the missing ones.
     pub(super) fn complete(&mut self, data: &[u8]) {
+        self.expect_mappings();
         let delivery = self.delivery.take().expect("an offer precedes its data");
         delivery
             .install(data)

@@ -70,7 +70,10 @@ pub(crate) fn serve(
         Err(problem) => return link.sender.send(&Welcome::Err(problem)),
     };
     let processor = Processor::of_this_rank().clone();
-    link.sender.send(&Welcome::Ok(Description { node, cpus: cpus::contributed(settings), processor }))?;
+    let machine = rustix::system::sysinfo();
+    let memory_bytes = machine.totalram as usize * machine.mem_unit as usize;
+    let description = Description { node, cpus: cpus::contributed(settings), memory_bytes, processor };
+    link.sender.send(&Welcome::Ok(description))?;
     link.trust()?;
     let mut worker = Worker {
         rank: settings.rank,

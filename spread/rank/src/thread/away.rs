@@ -14,7 +14,7 @@ use crate::foresight::Foresight;
 use crate::memory::image::{self, Image};
 use crate::memory::{self, Inputs};
 use crate::wire::Reason;
-use crate::{job, lock, procfs, report, samples};
+use crate::{curfew, job, lock, procfs, report, samples};
 
 /// The page in which rank 0 executes single instructions. It lies below the vDSO.
 const STEP_PAGE: usize = HOME_GATE - 2 * PAGE_BYTES;
@@ -29,7 +29,7 @@ impl Thread {
         let process = self.process;
         // The child of a vfork pins the process, so a move that has begun will be given up.
         let has_seat = self.seat.is_some();
-        let is_urgent = || has_seat && process.moves.is_moving();
+        let is_urgent = || has_seat && (process.moves.is_moving() || curfew::has_begun());
         let foresight =
             if has_seat && self.is_alone() { self.scout.look_ahead() } else { Foresight::default() };
         // The thread must not find anything in its foresight that is newer than a copy.
@@ -38,6 +38,9 @@ impl Thread {
             return Reason::Stopped;
         };
         self.scout.settle(arrival.feedback);
+        if arrival.is_crowded {
+            process.moves.is_called_home.store(true, SeqCst);
+        }
         let table = job::table();
         table.own_time().own.fetch_add(arrival.cpu_nanos, SeqCst);
         table.remote_work.fetch_add(arrival.cpu_nanos, SeqCst);
@@ -53,14 +56,27 @@ impl Thread {
                 if is_supplied { Reason::Stopped } else { Reason::Fault(signal) }
             }
             Reason::Fault(signal) if signal.is_page_fault() && procfs::has_real_mapping(signal.address) => {
+                process.moves.calls.fetch_add(1, SeqCst);
                 if image::if_away(|image| image.copy_mapping(signal.address)) == Some(true) {
                     return Reason::Stopped;
                 }
-                process.moves.calls.fetch_add(1, SeqCst);
                 self.step(signal).unwrap_or(Reason::NeedsHome)
             }
             reason => reason,
         }
+    }
+
+    /// Moves the process if that is due. Fails if a signal has to be delivered first.
+    pub(super) fn reconsider_place(&self) -> Result<()> {
+        let moves = &self.process.moves;
+        if moves.is_called_home.load(SeqCst) || (curfew::has_begun() && image::current().is_some()) {
+            self.come_home()?;
+            moves.is_called_home.store(false, SeqCst);
+        } else if moves.is_review_due() {
+            cpu::block_signals()?;
+            self.process.review_place();
+        }
+        Ok(())
     }
 
     /// Returns whether no other thread has the same descriptors.

@@ -40,7 +40,7 @@ impl Thread {
             return result;
         }
         // The program must not notice a signal that only this process has wanted to catch.
-        let has_caught = cpu::take_tick() || cpu::caught().next().is_some();
+        let has_caught = cpu::take_tick() || cpu::has_curfew_arrived() || cpu::caught().next().is_some();
         let is_unnoticed = has_caught && self.signals.flags_of_next_handler(mask).is_none();
         if let Some(mask) = temporary_mask {
             self.signals.suspend(mask);

@@ -99,6 +99,9 @@ impl Thread {
         arguments: &[Vec<u8>],
         environment: &[Vec<u8>],
     ) -> Result<usize> {
+        // Another thread must not take the process away now. The child of a vfork has its parent's pass.
+        let _residence = self.seat.is_some().then(|| self.process.moves.reside());
+        let image = if self.seat.is_some() { memory::image::current() } else { None };
         let copies = &mut self.exec_arguments;
         *copies = Copies::default();
         let pointers =
@@ -107,7 +110,13 @@ impl Thread {
         let mask = &raw const self.signals.mask as usize;
         Call::new(libc::SYS_rt_sigprocmask, &[libc::SIG_SETMASK as usize, mask, 0, 8])
             .make_interruptibly()?;
+        if let Some(image) = &image {
+            image.pass.unsubscribe();
+        }
         let result = Call::new(libc::SYS_execve, &pointers).make_interruptibly();
+        if let Some(image) = &image {
+            image.pass.subscribe();
+        }
         let _ = cpu::block_signals();
         result
     }

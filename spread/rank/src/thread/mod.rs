@@ -136,14 +136,9 @@ impl Thread {
             while let Some(signal) = self.signals.next() {
                 self.deliver(signal);
             }
-            if self.seat.is_some() && self.process.moves.is_review_due() {
-                // A signal that has arrived is delivered first.
-                if cpu::block_signals().is_ok() {
-                    self.process.review_place();
-                }
-                if cpu::caught().next().is_some() {
-                    continue;
-                }
+            cpu::acknowledge_curfew();
+            if self.seat.is_some() && self.reconsider_place().is_err() {
+                continue;
             }
             // The inputs of the last call may have changed since.
             Inputs::default().install();
@@ -241,7 +236,9 @@ impl Thread {
         has_to_move: &dyn Fn() -> bool,
         is_urgent: &dyn Fn() -> bool,
     ) -> Option<Arrival> {
-        cpu::accept_signals(self.signals.mask).ok()?;
+        // A signal that ended the child of a vfork in the middle of this would take its parent's link with it.
+        let is_shielded = self.seat.is_none();
+        if is_shielded { cpu::block_signals() } else { cpu::accept_signals(self.signals.mask) }.ok()?;
         let thread = self.id();
         let cpu = self.process.cpus.current(thread, peer.rank);
         let departed = clocks::now();
@@ -268,6 +265,10 @@ impl Thread {
         self.context = std::mem::take(&mut arrival.context);
         if let Some(seat) = &self.seat {
             seat.remote_nanos.fetch_add(arrival.cpu_nanos, SeqCst);
+        }
+        if is_shielded {
+            // A signal that arrives now is delivered before the call.
+            let _ = cpu::accept_signals(self.signals.mask);
         }
         Some(*arrival)
     }

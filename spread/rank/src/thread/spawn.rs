@@ -13,7 +13,7 @@ use rustix::io::{Errno, Result};
 use super::Thread;
 use super::pause::Pause;
 use crate::cpu::RESTART;
-use crate::memory::image::{self, Image};
+use crate::memory::image;
 use crate::report::{self, OrFail};
 use crate::robust::RobustList;
 use crate::runners::{self, Runner};
@@ -159,9 +159,13 @@ impl Thread {
         let lineage = space.lineage.bequeath();
         let id = self.fork_with_locks()?;
         if id == 0 {
-            let socket = child_image.as_ref().map(|image: &Image| image.peer.socket());
+            if let Some(image) = &child_image {
+                image.pass.subscribe();
+            }
+            let of_image =
+                child_image.iter().flat_map(|image| [image.peer.socket(), image.pass.descriptor()]);
             let kept = self.process.job_descriptors().chain([self.process.executable.file.as_raw_fd()]);
-            report::leave_job(&Vec::from_iter(kept.chain(socket)));
+            report::leave_job(&Vec::from_iter(kept.chain(of_image)));
             image::USES_RECORD_LOCKS.store(false, SeqCst);
             // The parent's image refers to the link that has just been closed.
             std::mem::forget(std::mem::replace(&mut *current, child_image.map(Arc::new)));

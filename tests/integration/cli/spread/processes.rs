@@ -201,3 +201,24 @@ fn computing_process_leaves_by_default_only_if_rank_0_is_full() {
     let line = "away only_computing_process_stays one_of_two_computing_processes_leaves";
     hosts_with("away-auto", "away").assert_native_output("", "--threads 1", line);
 }
+
+#[test]
+fn process_returns_before_its_worker_runs_out_of_mappings() {
+    hosts_with("many-mappings", "away").assert_native_output(
+        "",
+        REMOTE,
+        "away worker_does_not_run_out_of_mappings",
+    );
+}
+
+#[test]
+fn background_processes_return_to_rank_0_and_outlive_the_job() {
+    let hosts = hosts_with("background", "away");
+    let [mut first, mut second] = hosts.launch("", &format!("{REMOTE} away leave_children_behind"));
+    let input = first.0.stdin.take();
+    assert_eq!([first.wait_for_exit(), second.wait_for_exit()], [Some(0); 2]);
+    drop(input);
+    hosts.wait_for_output("survived\nsurvived\n");
+    hosts.assert_nothing_is_left();
+    assert_eq!(hosts.read("stderr0.log"), "");
+}

@@ -21,6 +21,8 @@ use crate::cpu::{self, Call, F_SETSIG, KICK};
 use crate::procfs::{self, KernelMapping};
 use crate::{job, lock, report};
 
+/// Each copy takes a descriptor, and a few microseconds of every round trip.
+const COPIES_MAX: usize = 16;
 const F_SETOWN_EX: i32 = 15;
 const F_OWNER_TID: i32 = 0;
 
@@ -98,7 +100,10 @@ impl Image {
     /// Gives the worker a copy of the mapping of rank 0 at an address. Returns false if it cannot have one.
     pub(crate) fn copy_mapping(&self, address: usize) -> bool {
         let mut map = lock(&self.map);
-        if map.copies.refused.contains(&address) || USES_RECORD_LOCKS.load(SeqCst) {
+        if map.copies.refused.contains(&address)
+            || map.copies.held.len() == COPIES_MAX
+            || USES_RECORD_LOCKS.load(SeqCst)
+        {
             return false;
         }
         if map.regions.contains_key(&address) {
@@ -106,7 +111,9 @@ impl Image {
             return false;
         }
         let Some(mapping) = procfs::mapping_at(address) else { return false };
-        let Some(copy) = Copy::of(&mapping) else {
+        // Unlike the kernel's cache of a file, a copy cannot be evicted.
+        let fits = mapping.addresses.len() <= self.peer.host.memory_bytes / 2;
+        let Some(copy) = fits.then(|| Copy::of(&mapping)).flatten() else {
             map.copies.refused.insert(mapping.addresses);
             return false;
         };

@@ -24,7 +24,9 @@ use serde_bytes::ByteBuf;
 pub(crate) use sources::{FileSource, Lineage};
 pub(crate) use transfer::DepartError;
 
+use super::page_map::PageMap;
 use super::{access, inputs, is_shareable};
+use crate::curfew::Pass;
 use crate::link::Key;
 use crate::lock;
 use crate::peer::Peer;
@@ -83,6 +85,8 @@ struct Map {
     regions: RangeMap<usize, Region>,
     absent: RangeSet<usize>,
     copies: Copies,
+    /// A forked child has to open its own.
+    page_map: Option<PageMap>,
 }
 
 impl Map {
@@ -115,6 +119,7 @@ fn overlap(first: &Range<usize>, second: &Range<usize>) -> Range<usize> {
 #[derive(Debug)]
 pub(crate) struct Image {
     pub(crate) peer: Peer,
+    pub(crate) pass: Pass,
     key: Key,
     /// The source under which the worker looks for inherited pages.
     inherited: SourceId,

@@ -11,6 +11,7 @@ use serde_bytes::ByteBuf;
 use super::sources::Digester;
 use super::{FileSource, Image, Lineage, MESSAGE_BYTES, Map, Region, is_moved, overlap};
 use crate::cpu::Call;
+use crate::curfew::Pass;
 use crate::link::{Key, Route};
 use crate::lock;
 use crate::memory::page_map::{Entry, PageMap};
@@ -58,6 +59,7 @@ impl Survey {
                 }
             }
         }
+        survey.map.page_map = Some(page_map);
         Ok(survey)
     }
 
@@ -138,6 +140,7 @@ impl Image {
     /// Moves the memory to a new worker, and returns how many bytes it has sent. No thread may be using it.
     pub(crate) fn depart(
         peer: Peer,
+        pass: Pass,
         key: Key,
         lineage: Lineage,
         executable: &Path,
@@ -161,7 +164,7 @@ impl Image {
         }
         let absent_bytes: usize = map.absent.iter().map(Range::len).sum();
         let chunk_bytes = (absent_bytes / CHUNKS_MAX).next_power_of_two().max(CHUNK_BYTES_MIN);
-        let image = Self { peer, key, inherited: lineage.id, chunk_bytes, map: Mutex::new(map) };
+        let image = Self { peer, pass, key, inherited: lineage.id, chunk_bytes, map: Mutex::new(map) };
         image.send_machine();
         Ok((image, own.iter().map(Range::len).sum()))
     }
@@ -184,7 +187,8 @@ impl Image {
         let chunk = overlap(&overlap(addresses, absent), &(chunk_start..chunk_start + self.chunk_bytes));
 
         // Reading a page maps it, and the map would then no longer show whose it is.
-        let entries = PageMap::open().and_then(|page_map| page_map.entries(&chunk)).unwrap_or_default();
+        map.page_map = map.page_map.take().or_else(|| PageMap::open().ok());
+        let entries = map.page_map.as_ref().and_then(|it| it.entries(&chunk).ok()).unwrap_or_default();
         let bytes = read_pages(&chunk, region);
         if !is_moved(address) {
             // A copy must not mix pages from before and after a change.
@@ -272,12 +276,13 @@ impl Image {
         // Only this process has the descriptors with which its copies are verified.
         self.drop_copies_in(&mut map, &(0..usize::MAX));
         let map = Map { regions: map.regions.clone(), absent: map.absent.clone(), ..Map::default() };
+        let pass = Pass::take().ok()?;
         let route = Route::random()?;
         if let Reply::Refusal(_) = self.peer.request(Order::Fork(route)) {
             return None;
         }
         let peer = self.peer.connect_to_child(&self.key, route)?;
-        let child = Self { peer, map: Mutex::new(map), ..*self };
+        let child = Self { peer, pass, map: Mutex::new(map), ..*self };
         let mut map = lock(&child.map);
         for (range, region) in map.regions_in(&(0..usize::MAX)) {
             if region.is_withheld_on_fork {
