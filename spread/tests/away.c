@@ -162,6 +162,8 @@ static void rank_0_does_not_keep_the_memory(void) {
     fill_words(LARGE_MIB * MIB);
     check_that_rank_0_lacks_the_memory();
     CHECK(munmap(words, LARGE_MIB * MIB) == 0);
+    struct rusage usage;
+    CHECK(getrusage(RUSAGE_SELF, &usage) == 0 && usage.ru_maxrss >> 10 >= LARGE_MIB * 9 / 10);
 }
 
 /* The instruction needs the shared mapping on rank 0, and the process then leaves again. */

@@ -85,6 +85,8 @@ pub struct Cluster {
     /// When the job started, in nanoseconds of `CLOCK_MONOTONIC`.
     pub started: i64,
     pub descriptors: JobDescriptors,
+    /// The device and the inode of the job's standard error.
+    pub stderr: Option<(u64, u64)>,
 }
 
 /// The descriptors that all processes of a job inherit on rank 0.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -40,11 +41,14 @@ pub(crate) fn protection_of(segment: &Segment) -> i32 {
 impl Elf {
     /// Returns `None` unless the file is readable and has the right format.
     pub(crate) fn open(path: &Path) -> Option<Self> {
+        let file = File::open(path).ok()?;
         // SAFETY: as for any process, its executable and libraries must not change while it runs.
         #[allow(unsafe_code)]
-        let bytes = unsafe { Mmap::map(&File::open(path).ok()?) }.ok()?;
+        let bytes = unsafe { Mmap::map(&file) }.ok()?;
         ElfFile64::<LittleEndian>::parse(&*bytes).ok()?;
-        Some(Self { path: path.canonicalize().unwrap_or_else(|_| path.into()), bytes })
+        // Each exec opens several files, and resolving a path step by step takes a call for each of its parts.
+        let name = crate::procfs::link_to(file.as_raw_fd()).read_link().ok().filter(|name| name.exists());
+        Some(Self { path: name.unwrap_or_else(|| path.into()), bytes })
     }
 
     pub(crate) fn parse(&self) -> ElfFile64<'_, LittleEndian> {

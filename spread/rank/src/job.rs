@@ -29,6 +29,7 @@ const PROCESS_IDS: usize = 1 << 22;
 pub(crate) struct Table {
     /// The CPU time of all processes on other ranks, in nanoseconds.
     pub(crate) remote_work: AtomicI64,
+    pub(crate) traffic: Traffic,
     /// A process other than the first has had threads, and has written the profile if the user wants one.
     pub(crate) has_child_with_threads: AtomicBool,
     /// The first process is exiting.
@@ -42,26 +43,43 @@ pub(crate) struct Table {
     /// The highest rate at which a process's memory has left rank 0, or zero.
     bytes_per_second: AtomicI64,
     loads: [AtomicU64; Loads::cells(RANKS_MAX)],
-    times: [RemoteTime; PROCESS_IDS],
+    usages: [RemoteUsage; PROCESS_IDS],
 }
 
-/// The CPU time that the kernel of rank 0 does not know of, in nanoseconds. It outlasts `exec` and the death
-/// of its process.
+/// What the processes that have moved as a whole have cost, for the profile.
 #[repr(C)]
-pub(crate) struct RemoteTime {
+pub(crate) struct Traffic {
+    pub(crate) departures: AtomicU64,
+    pub(crate) returns: AtomicU64,
+    /// The time in which processes have stood still for either.
+    pub(crate) moving_nanos: AtomicI64,
+    /// The times that a thread has needed rank 0 while its process was away.
+    pub(crate) round_trips: AtomicU64,
+    /// The CPU time of those processes on other ranks.
+    pub(crate) work_nanos: AtomicI64,
+}
+
+/// The usage that the kernel of rank 0 does not know of. The times are in nanoseconds. It outlasts `exec`
+/// and the death of its process.
+#[repr(C)]
+pub(crate) struct RemoteUsage {
     pub(crate) own: AtomicI64,
     /// That of the descendants that have been waited for.
     pub(crate) children: AtomicI64,
+    /// The most memory that the process, and any of those descendants, has had there.
+    pub(crate) peak_kibibytes: AtomicI64,
+    pub(crate) peak_kibibytes_of_children: AtomicI64,
 }
 
-impl RemoteTime {
+impl RemoteUsage {
     pub(crate) fn total(&self) -> i64 {
         self.own.load(SeqCst).saturating_add(self.children.load(SeqCst))
     }
 
     pub(crate) fn clear(&self) {
-        self.own.store(0, SeqCst);
-        self.children.store(0, SeqCst);
+        for field in [&self.own, &self.children, &self.peak_kibibytes, &self.peak_kibibytes_of_children] {
+            field.store(0, SeqCst);
+        }
     }
 }
 
@@ -139,12 +157,12 @@ impl Table {
         Loads::new(&self.loads[..Loads::cells(cpus.len())], cpus)
     }
 
-    pub(crate) fn time_of(&self, process: u32) -> &RemoteTime {
-        &self.times[process as usize % PROCESS_IDS]
+    pub(crate) fn usage_of(&self, process: u32) -> &RemoteUsage {
+        &self.usages[process as usize % PROCESS_IDS]
     }
 
-    pub(crate) fn own_time(&self) -> &RemoteTime {
-        self.time_of(std::process::id())
+    pub(crate) fn own_usage(&self) -> &RemoteUsage {
+        self.usage_of(std::process::id())
     }
 
     pub(crate) fn round_trip(&self) -> Option<i64> {

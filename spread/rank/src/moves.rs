@@ -173,6 +173,11 @@ impl Moves {
         lock(&self.reviewer).placement.claim_spread(loads, seconds(clocks::now()), load_by_rank);
     }
 
+    /// Returns how busy they keep each rank.
+    pub(crate) fn other_loads(&self) -> Vec<f64> {
+        lock(&self.reviewer).placement.other_loads(job::table().loads(&self.cpus), seconds(clocks::now()))
+    }
+
     /// Tells them that its CPUs are free, before it exits or executes another program.
     pub(crate) fn release(&self) {
         lock(&self.reviewer).placement.release(job::table().loads(&self.cpus), seconds(clocks::now()));
@@ -190,7 +195,7 @@ impl Moves {
 /// Returns the CPU time of this process on all ranks.
 fn work_nanos() -> i64 {
     let own = runners::cpu_nanos(libc::CLOCK_PROCESS_CPUTIME_ID);
-    own.saturating_add(job::table().own_time().own.load(SeqCst))
+    own.saturating_add(job::table().own_usage().own.load(SeqCst))
 }
 
 /// Returns whether the kernel of rank 0 must see all that the process computes and allocates.
@@ -309,7 +314,9 @@ impl Process {
         cpu::wait_while(&moves.residents, |residents| residents > 0);
         let holds_shared_mutex = || self.seats.robust_lists().into_iter().any(RobustList::has_shared_mutex);
         if moves.pins.load(SeqCst) == 0 && (image::current().is_some() || !holds_shared_mutex()) {
+            let start = clocks::now();
             self.move_memory(rank);
+            job::table().traffic.moving_nanos.fetch_add(clocks::now() - start, SeqCst);
         }
         moves.is_moving.store(0, SeqCst);
         cpu::wake_all(&moves.is_moving);
@@ -321,6 +328,7 @@ impl Process {
         // A process that goes on to a third rank passes through rank 0, so its parent's pages stay shared.
         if let Some(image) = current.take() {
             image.bring_back();
+            job::table().traffic.returns.fetch_add(1, SeqCst);
         }
         if rank == 0 || space.is_shared() || self.moves.is_confined.load(SeqCst) {
             return;
@@ -352,6 +360,7 @@ impl Process {
         let unhindered_now = || clocks::now() - procfs::nanos_without_cpu();
         let start = unhindered_now();
         let (image, bytes) = Image::depart(peer, pass, key, lineage, &self.executable.link)?;
+        job::table().traffic.departures.fetch_add(1, SeqCst);
         if bytes >= MEASURED_BYTES_MIN {
             job::table().note_rate(bytes as f64 / seconds(unhindered_now() - start));
         }

@@ -226,9 +226,9 @@ pub(crate) struct Placer {
     used_ranks: BTreeSet<usize>,
     /// The most memory that each has had in the present attempt. HMMER starts new threads for each query, and
     /// the pages that they fetch again must not pass for new ones.
-    peak_bytes: BTreeMap<usize, u64>,
-    /// The shortest time in which the ranks have answered.
-    round_trip: Option<i64>,
+    peak_pages: BTreeMap<usize, u64>,
+    /// The page faults of each at its last measurement.
+    faults: BTreeMap<usize, u64>,
     remote_work: i64,
     profiler: Option<Profiler>,
     trace: Option<File>,
@@ -240,8 +240,8 @@ impl Placer {
             policy: Policy::new(cpus),
             reviewed_at: clocks::now(),
             used_ranks: BTreeSet::new(),
-            peak_bytes: BTreeMap::new(),
-            round_trip: None,
+            peak_pages: BTreeMap::new(),
+            faults: BTreeMap::new(),
             remote_work: 0,
             profiler: Profiler::new(settings),
             trace: None,
@@ -277,7 +277,7 @@ impl Placer {
     }
 
     fn review(&mut self, seats: &Seats, peers: &Peers, process: &Moves) {
-        let interval = self.measure(seats, peers);
+        let interval = Interval { other_loads: process.other_loads(), ..self.measure(seats, peers) };
         if let Some(trace) = &mut self.trace {
             trace
                 .write_all(format!("{}\n", serde_json::json!(interval)).as_bytes())
@@ -324,16 +324,19 @@ impl Placer {
         let now = clocks::now();
         let elapsed = (now - std::mem::replace(&mut self.reviewed_at, now)).max(1);
         let (mut usages, mut accesses) = runners::measure();
-        let mut new_bytes = 0;
+        let mut new_pages = 0;
+        let mut faults = 0;
         let mut ended_rank = 0;
         if !self.policy.may_spread() {
-            self.peak_bytes.retain(|rank, _| ranks.contains(rank));
+            self.peak_pages.retain(|rank, _| ranks.contains(rank));
         }
-        for (rank, reply) in ranks.iter().zip(self.ask_for_measurements(peers, &ranks)) {
+        for (rank, reply) in ranks.iter().zip(peers.ask(ranks.iter().copied(), &Order::Measure)) {
             let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };
-            let peak = self.peak_bytes.entry(*rank).or_insert(measurement.resident_bytes);
-            new_bytes += measurement.resident_bytes.saturating_sub(*peak);
-            *peak = measurement.resident_bytes.max(*peak);
+            let peak = self.peak_pages.entry(*rank).or_insert(measurement.resident_pages);
+            new_pages += measurement.resident_pages.saturating_sub(*peak);
+            *peak = measurement.resident_pages.max(*peak);
+            faults +=
+                measurement.faults.saturating_sub(self.faults.insert(*rank, measurement.faults).unwrap_or(0));
             accesses.extend(measurement.accesses);
             for (thread, usage) in measurement.usages {
                 self.remote_work += usage.work;
@@ -367,18 +370,16 @@ impl Placer {
             ended.add(usage);
         }
         let ended = (ended.active > 0).then(|| Sample { rank: ended_rank, ..sample(ENDED, ended) });
-        let round_trip = seconds(self.round_trip.unwrap_or(0));
-        Interval { seconds: seconds(elapsed), phase: phase(now), new_bytes, round_trip, threads, ended }
-    }
-
-    fn ask_for_measurements(&mut self, peers: &Peers, ranks: &BTreeSet<usize>) -> Vec<Reply> {
-        let start = clocks::now();
-        let replies = peers.ask(ranks.iter().copied(), &Order::Measure);
-        if !replies.is_empty() {
-            let elapsed = clocks::now() - start;
-            self.round_trip = Some(self.round_trip.map_or(elapsed, |shortest| shortest.min(elapsed)));
+        let other_loads = Vec::new();
+        Interval {
+            seconds: seconds(elapsed),
+            phase: phase(now),
+            new_pages,
+            faults,
+            other_loads,
+            threads,
+            ended,
         }
-        replies
     }
 
     /// Writes the profile when the program ends, and returns the work of the other ranks in nanoseconds.

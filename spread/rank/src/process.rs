@@ -77,6 +77,9 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
     memory::start_privately(bytes);
     if let Some(cluster) = &settings.cluster {
         job::inherit(cluster.descriptors);
+        if !settings.is_first_process() && report::stderr_identity() != cluster.stderr {
+            report::suppress_warnings();
+        }
     }
     let mut peers = None;
     if settings.is_first_process() {
@@ -92,6 +95,7 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
             memory_bytes,
             started,
             descriptors: job::create(),
+            stderr: report::stderr_identity(),
         });
         peers = Some(attached);
     }
@@ -221,7 +225,7 @@ impl Process {
     /// Attaches to the other ranks unless that is done, and moves the header into the file. Returns `None` if
     /// the process cannot use them. It must have a single thread, which has blocked signals.
     fn share_header(&self) -> Option<&Peers> {
-        if self.is_forked {
+        if self.is_forked || (self.peers().is_none() && job::table().is_retired.load(SeqCst)) {
             return None;
         }
         if self.is_retired() {
@@ -338,7 +342,7 @@ impl Process {
         if has_own_profile || !table.has_child_with_threads.load(SeqCst) {
             let work = lock(&self.placer).finish(&self.seats, peers, &self.space);
             table.remote_work.fetch_add(work, SeqCst);
-            table.own_time().own.fetch_add(work, SeqCst);
+            table.own_usage().own.fetch_add(work, SeqCst);
         }
         if !self.settings.is_first_process() {
             table.has_child_with_threads.store(true, SeqCst);

@@ -11,9 +11,9 @@ use scifs_spread_policy::Interval;
 use serde::{Deserialize, Serialize};
 
 use crate::memory::{self, WINDOW_OFFSET};
-use crate::report;
 use crate::samples::Access;
 use crate::space::Space;
+use crate::{clocks, job, report};
 
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// The pages that are listed for a region, and the variables that are named in each.
@@ -70,7 +70,31 @@ struct Profile {
     seconds: f64,
     ranks: usize,
     threads: u32,
+    processes: Processes,
     regions: Vec<Region>,
+}
+
+/// The moves of whole processes in the job so far.
+#[derive(Serialize)]
+struct Processes {
+    departures: u64,
+    returns: u64,
+    moving_seconds: f64,
+    remote_cpu_seconds: f64,
+    round_trips: u64,
+}
+
+impl Processes {
+    fn so_far() -> Self {
+        let traffic = &job::table().traffic;
+        Self {
+            departures: traffic.departures.load(SeqCst),
+            returns: traffic.returns.load(SeqCst),
+            moving_seconds: clocks::seconds(traffic.moving_nanos.load(SeqCst)),
+            remote_cpu_seconds: clocks::seconds(traffic.work_nanos.load(SeqCst)),
+            round_trips: traffic.round_trips.load(SeqCst),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -223,6 +247,7 @@ impl Profiler {
             seconds: self.start.elapsed().as_secs_f64(),
             ranks: self.settings.size,
             threads,
+            processes: Processes::so_far(),
             regions,
         };
         if self.settings.options.prints_profile {
@@ -251,10 +276,27 @@ fn most_common(addresses: impl Iterator<Item = usize>, space: &Space) -> Vec<Str
     names.into_iter().take(NAMES_SHOWN_MAX).map(|(name, _)| name).collect()
 }
 
+impl fmt::Display for Processes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { departures, returns, moving_seconds, remote_cpu_seconds, round_trips } = self;
+        writeln!(
+            f,
+            "Whole processes: {departures} left rank 0 and {returns} returned, in {moving_seconds:.2} s"
+        )?;
+        writeln!(
+            f,
+            "On other ranks:  {remote_cpu_seconds:.2} s of CPU time, {round_trips} round trips to rank 0"
+        )
+    }
+}
+
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, seconds, ranks, threads, regions } = self;
+        let Self { program, seconds, ranks, threads, processes, regions } = self;
         writeln!(f, "\nProfile of {program}: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
+        if processes.departures > 0 {
+            writeln!(f, "{processes}")?;
+        }
         writeln!(f, "   TIME (s)     CALLS  SPEED-UP  PLACEMENT    REGION")?;
         for Region { function, calls, seconds, speedup, placement, contended, .. } in regions {
             let speedup = speedup.map_or("-".into(), |speedup| format!("{speedup:.2}"));

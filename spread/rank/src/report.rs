@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{Cursor, Write};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::atomic::AtomicI32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Mutex, OnceLock};
 
 use rustix::stdio::stderr;
@@ -23,6 +23,7 @@ const PREFIX: &str = "scifs spread: ";
 /// The descriptors that the program must not close.
 static OWN_DESCRIPTORS: Mutex<BTreeSet<RawFd>> = Mutex::new(BTreeSet::new());
 static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+static ARE_WARNINGS_SUPPRESSED: AtomicBool = AtomicBool::new(false);
 /// The device and the inode of the standard error with which the process was started.
 static FIRST_STDERR: OnceLock<Option<(u64, u64)>> = OnceLock::new();
 
@@ -85,9 +86,18 @@ impl Outlet {
     }
 }
 
+pub(crate) fn stderr_identity() -> Option<(u64, u64)> {
+    rustix::fs::fstat(stderr()).ok().map(|status| (status.st_dev, status.st_ino))
+}
+
+/// Keeps warnings out of output that the program's parent may be parsing. Fatal errors are still shown.
+pub(crate) fn suppress_warnings() {
+    ARE_WARNINGS_SUPPRESSED.store(true, SeqCst);
+}
+
 /// A program that has closed its standard error may have got the same number for a file with its data.
 fn has_first_stderr() -> bool {
-    let present = rustix::fs::fstat(stderr()).ok().map(|status| (status.st_dev, status.st_ino));
+    let present = stderr_identity();
     *FIRST_STDERR.get_or_init(|| present) == present && present.is_some()
 }
 
@@ -148,7 +158,7 @@ pub(crate) fn say(message: &str) {
 /// Says something unless it has been said before.
 pub(crate) fn warn(message: &str) {
     let mut said = lock(&SAID);
-    if said.len() < WARNINGS_MAX && said.insert(message.into()) {
+    if !ARE_WARNINGS_SUPPRESSED.load(SeqCst) && said.len() < WARNINGS_MAX && said.insert(message.into()) {
         say(message);
     }
 }

@@ -207,6 +207,8 @@ pub(crate) struct Arrival {
     pub(crate) feedback: Feedback,
     /// The worker is running out of mappings.
     pub(crate) is_crowded: bool,
+    /// The most private memory that the worker has had.
+    pub(crate) peak_kibibytes: i64,
     /// The time for which the thread was on the rank, and its CPU time there.
     pub(crate) stay_nanos: i64,
     pub(crate) cpu_nanos: i64,
@@ -245,5 +247,7 @@ pub(crate) struct Activity {
 pub(crate) struct Measurement {
     pub(crate) usages: BTreeMap<ThreadId, Usage>,
     pub(crate) accesses: Vec<Access>,
-    pub(crate) resident_bytes: u64,
+    pub(crate) resident_pages: u64,
+    /// The page faults since the worker has started.
+    pub(crate) faults: u64,
 }

@@ -12,6 +12,7 @@
 
 mod access;
 mod file;
+mod footprint;
 mod fork;
 pub(crate) mod image;
 mod inputs;
@@ -28,6 +29,7 @@ pub(crate) use access::{
     read_text, read_texts, readable_bytes, recovery_from, update_word, writable_bytes, write, write_optional,
 };
 pub(crate) use file::{ClusterFile, FileError, may_have_file_of};
+pub(crate) use footprint::Footprint;
 pub(crate) use inputs::Inputs;
 use rustix::io::{Errno, Result};
 use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};

@@ -1,11 +1,12 @@
 //! A *carrier* is a thread of a worker that runs one of the program's threads.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, mpsc};
 
 use rustix::io::{Errno, Result};
-use scifs_spread_abi::call;
+use scifs_spread_abi::{PAGE_BYTES, call};
 use scifs_spread_policy::ThreadId;
 
 use super::send_reply;
@@ -13,7 +14,7 @@ use crate::cpu::{self, Context, Core, FAULTS, RESTART, Stop};
 use crate::foresight::{Foresight, Oracle};
 use crate::futex::{self, Operation, Place, Table, Wait};
 use crate::link::Sender;
-use crate::memory::{self, Inputs};
+use crate::memory::{self, Footprint, Inputs};
 use crate::report::OrFail;
 use crate::runners::{self, Runner};
 use crate::wire::{Arrival, Reason, Reply};
@@ -59,7 +60,7 @@ struct Host {
 }
 
 /// The result of a call, or why the thread needs rank 0 for it.
-type Outcome = std::result::Result<Result<usize>, Reason>;
+type Outcome = ControlFlow<Reason, Result<usize>>;
 
 impl Carrier {
     pub(super) fn spawn(id: ThreadId, setting: Setting, rank: usize, sender: &Arc<Mutex<Sender>>) -> Self {
@@ -94,6 +95,7 @@ impl Carrier {
                     reason,
                     inputs,
                     feedback,
+                    peak_kibibytes: host.peak_kibibytes(),
                     is_crowded: super::memory::IS_CROWDED.load(SeqCst),
                     stay_nanos,
                     cpu_nanos: cpu_nanos - cpu_before,
@@ -138,8 +140,8 @@ impl Host {
                 Stop::Call => {}
             }
             match self.perform(context, cpu) {
-                Ok(result) => context.finish_call(result),
-                Err(reason) => return reason,
+                Continue(result) => context.finish_call(result),
+                Break(reason) => return reason,
             }
         }
         Reason::Stopped
@@ -148,12 +150,12 @@ impl Host {
     fn perform(&mut self, context: &mut Context, cpu: u32) -> Outcome {
         let request = context.call();
         match (request.number, self.setting) {
-            (call::STOP, _) => Ok(Ok(0)),
-            (libc::SYS_sched_yield, _) => Ok(request.make()),
-            (libc::SYS_getcpu, _) if cpus::getcpu(request, cpu).is_ok() => Ok(Ok(0)),
+            (call::STOP, _) => Continue(Ok(0)),
+            (libc::SYS_sched_yield, _) => Continue(request.make()),
+            (libc::SYS_getcpu, _) if cpus::getcpu(request, cpu).is_ok() => Continue(Ok(0)),
             (libc::SYS_futex, Setting::Shared(table)) => self.shared_futex(context, table),
             (libc::SYS_futex, Setting::Private { .. }) => self.private_futex(context),
-            _ => self.oracle.answer(request).ok_or(Reason::Call),
+            _ => self.oracle.answer(request).map_or(Break(Reason::Call), Continue),
         }
     }
 
@@ -166,20 +168,20 @@ impl Host {
             Operation::Wake(wake) => {
                 let woken = wake.perform();
                 if wake.after(woken).is_some() && table.others(wake.word).next().is_some() {
-                    return Err(Reason::Waking { woken });
+                    return Break(Reason::Waking { woken });
                 }
-                Ok(Ok(woken as usize))
+                Continue(Ok(woken as usize))
             }
-            Operation::Other => Err(Reason::Call),
+            Operation::Other => Break(Reason::Call),
         }
     }
 
     /// All sleepers on private memory are in this kernel.
     fn private_futex(&self, context: &mut Context) -> Outcome {
-        let Place::Worker { addresses } = Place::of(context.call()) else { return Err(Reason::Call) };
+        let Place::Worker { addresses } = Place::of(context.call()) else { return Break(Reason::Call) };
         let unreadable = || addresses.iter().copied().find(|address| memory::read::<u8>(*address).is_err());
         if let Some(address) = unreadable() {
-            return Err(Reason::Absent { address });
+            return Break(Reason::Absent { address });
         }
         let result = match Operation::of_thread(context) {
             Operation::Wait(wait) => self.sleep(context, wait)?,
@@ -189,12 +191,12 @@ impl Host {
         if result == Err(Errno::TIMEDOUT) && clocks::are_estimates_distrusted() {
             // The thread may be polling a shared mapping, whose copy only rank 0 can find outdated.
             context.finish_call(result);
-            return Err(Reason::Stopped);
+            return Break(Reason::Stopped);
         }
         // Another thread may have made a page absent again, by discarding it.
         match unreadable() {
-            Some(address) if result == Err(Errno::FAULT) => Err(Reason::Absent { address }),
-            _ => Ok(result),
+            Some(address) if result == Err(Errno::FAULT) => Break(Reason::Absent { address }),
+            _ => Continue(result),
         }
     }
 
@@ -202,9 +204,16 @@ impl Host {
         match cpu::sleep(|| self.recall.load(SeqCst) == RECALLED_URGENTLY, || wait.perform(self.rank)) {
             Err(Errno::INTR | RESTART) => {
                 context.deadline = wait.deadline;
-                Err(Reason::Awakened)
+                Break(Reason::Awakened)
             }
-            result => Ok(result),
+            result => Continue(result),
+        }
+    }
+
+    fn peak_kibibytes(&self) -> i64 {
+        match self.setting {
+            Setting::Private { .. } => (Footprint::of_this_thread().peak_pages * PAGE_BYTES / 1024) as i64,
+            Setting::Shared(_) => 0,
         }
     }
 

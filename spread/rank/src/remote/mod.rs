@@ -155,8 +155,9 @@ impl Worker<'_> {
             Order::Resume => runners::resume(),
             Order::Measure => {
                 let (usages, accesses) = runners::measure();
-                let resident_bytes = Residency::read().all as u64;
-                reply = Reply::Measurement(Measurement { usages, accesses, resident_bytes });
+                let resident_pages = (Residency::read().all / PAGE_BYTES) as u64;
+                let faults = program::Footprint::of_this_process().all_faults() as u64;
+                reply = Reply::Measurement(Measurement { usages, accesses, resident_pages, faults });
             }
             Order::CpuTime => reply = Reply::CpuTime(runners::cpu_nanos(libc::CLOCK_PROCESS_CPUTIME_ID)),
 

@@ -42,8 +42,11 @@ impl Thread {
             process.moves.is_called_home.store(true, SeqCst);
         }
         let table = job::table();
-        table.own_time().own.fetch_add(arrival.cpu_nanos, SeqCst);
+        table.own_usage().own.fetch_add(arrival.cpu_nanos, SeqCst);
+        table.own_usage().peak_kibibytes.fetch_max(arrival.peak_kibibytes, SeqCst);
         table.remote_work.fetch_add(arrival.cpu_nanos, SeqCst);
+        table.traffic.work_nanos.fetch_add(arrival.cpu_nanos, SeqCst);
+        table.traffic.round_trips.fetch_add(1, SeqCst);
         arrival.inputs.install();
         match arrival.reason {
             Reason::Absent { address } => {

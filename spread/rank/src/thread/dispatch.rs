@@ -140,11 +140,15 @@ impl Thread {
                 _ => Err(Errno::INVAL),
             },
 
+            SYS_close | SYS_fcntl | SYS_ioctl | SYS_fstat | SYS_newfstatat
+                if report::is_own(first as i32) =>
+            {
+                Err(Errno::BADF)
+            }
             SYS_fcntl if matches!(second as i32, F_SETLK | F_SETLKW) => {
                 memory::image::before_record_lock();
                 pass_on()
             }
-            SYS_close if report::is_own(first as i32) => Err(Errno::BADF),
             SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => {
                 report::warn("dup2 has failed, because SciFS uses that descriptor; choose one below 900");
                 Err(Errno::BUSY)

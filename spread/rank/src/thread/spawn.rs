@@ -116,7 +116,7 @@ impl Thread {
         extern "C" fn run(child: *mut c_void) -> c_int {
             // SAFETY: the owner of the value is suspended.
             let child = unsafe { &mut *child.cast::<Thread>() };
-            job::table().own_time().clear();
+            job::table().own_usage().clear();
             child.runner.cpu.attach();
             child.run() as c_int
         }
@@ -173,7 +173,7 @@ impl Thread {
             runners::registry().clear();
             memory::shared().replace_by(snapshots);
             memory::board().is_spread.store(false, SeqCst);
-            job::table().own_time().clear();
+            job::table().own_usage().clear();
         }
         Ok(id)
     }

@@ -1,5 +1,6 @@
-//! Adds the CPU time on other ranks to what the kernel of rank 0 reports.
+//! Adds the CPU time and the memory on other ranks to what the kernel of rank 0 reports.
 
+use std::mem::offset_of;
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::Result;
@@ -57,8 +58,9 @@ impl Thread {
     /// Corrects the result of a successful call.
     pub(super) fn add_remote_cpu_time(&self, call: Call, result: usize) -> Result<()> {
         let table = job::table();
-        let of_process = || table.own_time().own.load(SeqCst) + self.peers().map_or(0, Peers::cpu_nanos);
-        let of_children = || table.own_time().children.load(SeqCst);
+        let of_process = || table.own_usage().own.load(SeqCst) + self.peers().map_or(0, Peers::cpu_nanos);
+        let of_children = || table.own_usage().children.load(SeqCst);
+        let own_peak = || table.own_usage().peak_kibibytes.load(SeqCst);
         let of_thread = |id| self.process.seats.find(id).map_or(0, |seat| seat.remote_nanos.load(SeqCst));
         let [subject, output, ..] = call.arguments;
         match (call.number, subject as i32) {
@@ -73,14 +75,18 @@ impl Thread {
                     (0, true) => of_thread(self.id()),
                     (id, true) => of_thread(id),
                     (id, false) if id == 0 || id as u32 == std::process::id() => of_process(),
-                    (id, false) if is_child(id) => table.time_of(id as u32).own.load(SeqCst),
+                    (id, false) if is_child(id) => table.usage_of(id as u32).own.load(SeqCst),
                     _ => 0,
                 };
                 add_to_timespec(output, nanos)
             }
-            (libc::SYS_getrusage, libc::RUSAGE_SELF) => add_to_usage(output, of_process()),
-            (libc::SYS_getrusage, libc::RUSAGE_CHILDREN) => add_to_usage(output, of_children()),
-            (libc::SYS_getrusage, libc::RUSAGE_THREAD) => add_to_usage(output, of_thread(self.id())),
+            (libc::SYS_getrusage, libc::RUSAGE_SELF) => add_to_usage(output, of_process(), own_peak()),
+            (libc::SYS_getrusage, libc::RUSAGE_CHILDREN) => {
+                add_to_usage(output, of_children(), table.own_usage().peak_kibibytes_of_children.load(SeqCst))
+            }
+            (libc::SYS_getrusage, libc::RUSAGE_THREAD) => {
+                add_to_usage(output, of_thread(self.id()), own_peak())
+            }
             (libc::SYS_times, _) if subject != 0 => {
                 let [user, system, children_user, children_system] = memory::read::<[i64; 4]>(subject)?;
                 let user = user + of_process() / NANOS_PER_TICK;
@@ -107,19 +113,29 @@ fn is_child(id: i32) -> bool {
 /// Completes the usage of a child that a wait has reported, and takes over its time if it is gone.
 fn account_for_child(id: i32, usage: usize) -> Result<()> {
     let table = job::table();
-    let nanos = if id > 0 { table.time_of(id as u32).total() } else { 0 };
-    if nanos != 0 && !is_child(id) {
-        table.own_time().children.fetch_add(nanos, SeqCst);
+    if id <= 0 {
+        return Ok(());
     }
-    add_to_usage(usage, nanos)
+    let child = table.usage_of(id as u32);
+    let nanos = child.total();
+    let peak = child.peak_kibibytes.load(SeqCst).max(child.peak_kibibytes_of_children.load(SeqCst));
+    if nanos != 0 && !is_child(id) {
+        table.own_usage().children.fetch_add(nanos, SeqCst);
+        table.own_usage().peak_kibibytes_of_children.fetch_max(peak, SeqCst);
+    }
+    add_to_usage(usage, nanos, peak)
 }
 
 fn add_to_timespec(address: usize, nanos: i64) -> Result<()> {
     add(address, nanos, 1)
 }
 
-/// Adds to the user time of a `struct rusage`, unless the pointer is null.
-fn add_to_usage(address: usize, nanos: i64) -> Result<()> {
+/// Corrects the user time and the peak of a `struct rusage`, unless the pointer is null.
+fn add_to_usage(address: usize, nanos: i64, peak_kibibytes: i64) -> Result<()> {
+    if address != 0 && peak_kibibytes != 0 {
+        let field = address + offset_of!(libc::rusage, ru_maxrss);
+        memory::write(field, &memory::read::<i64>(field)?.max(peak_kibibytes))?;
+    }
     add(address, nanos, NANOS_PER_MICROSECOND)
 }
 

@@ -6,6 +6,7 @@ use std::io::Write;
 use rustix::process::Signal;
 use scifs_harness::{TIMEOUT, run_within, signal};
 use scios::sample_size;
+use serde_json::Value;
 
 use super::hosts::Hosts;
 use super::{ABORTED, FAILED, SEGFAULTED, TERMINATED};
@@ -221,4 +222,29 @@ fn background_processes_return_to_rank_0_and_outlive_the_job() {
     hosts.wait_for_output("survived\nsurvived\n");
     hosts.assert_nothing_is_left();
     assert_eq!(hosts.read("stderr0.log"), "");
+}
+
+#[test]
+fn warnings_stay_out_of_output_that_a_parent_captures() {
+    let hosts = hosts_with("captured", "moves");
+    // The scenario sets a timer of CPU time, which causes a warning.
+    let script = b"#!/bin/sh\necho \"[$(moves advice_for_fork_moves_with_the_process 2>&1)]\"\n";
+    hosts.sandbox.file("bin/capture", script, 0o755);
+    hosts.assert_native_output("", REMOTE, "capture");
+}
+
+#[test]
+fn profile_counts_the_moves_and_round_trips_of_processes() {
+    let hosts = Hosts::new("moves-profile");
+    hosts.sandbox.file("bin/twice", b"#!/bin/sh\n/bin/echo one\n/bin/echo two\n", 0o755);
+    let processes_with = |options: &str| {
+        let printed = hosts.run(&format!("{options} --profile --profile-json profile.json twice"), 0);
+        let profile: Value = serde_json::from_str(&hosts.read("host0/profile.json")).unwrap();
+        (printed.stderr.contains("Whole processes:"), profile["processes"].clone())
+    };
+    let (is_printed, away) = processes_with(REMOTE);
+    assert!(is_printed && away["departures"].as_u64() >= Some(3), "{away:#}");
+    assert!(away["round_trips"].as_u64() > away["departures"].as_u64(), "{away:#}");
+    let (is_printed, home) = processes_with("--distribute never");
+    assert!(!is_printed && home["departures"] == 0 && home["round_trips"] == 0, "{home:#}");
 }

@@ -10,8 +10,8 @@ use std::path::Path;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use scifs_spread_abi::PAGE_BYTES;
 
-use crate::cpu::Call;
 use crate::link::Key;
+use crate::memory::Footprint;
 use crate::wire::{Digest, SourceId};
 
 /// A file, and where a mapping has it.
@@ -60,7 +60,7 @@ impl Lineage {
     /// Returns the lineage of a child. The parent begins a new one if it has changed much of its memory since
     /// its last fork, which it can do only through page faults.
     pub(crate) fn bequeath(&mut self) -> Self {
-        let Footprint { faults, peak_pages } = Footprint::of_this_process();
+        let Footprint { faults, peak_pages, .. } = Footprint::of_this_process();
         if faults.saturating_sub(self.faults) > peak_pages / 4 {
             self.id = RandomState::new().hash_one((std::process::id(), faults));
         }
@@ -70,29 +70,8 @@ impl Lineage {
 
     /// Estimates the memory that this process has not inherited.
     pub(crate) fn own_bytes() -> usize {
-        let Footprint { faults, peak_pages } = Footprint::of_this_process();
+        let Footprint { faults, peak_pages, .. } = Footprint::of_this_process();
         faults.min(peak_pages) * PAGE_BYTES
-    }
-}
-
-struct Footprint {
-    faults: usize,
-    peak_pages: usize,
-}
-
-impl Footprint {
-    fn of_this_process() -> Self {
-        use std::mem::offset_of;
-        let mut usage = [0_usize; size_of::<libc::rusage>() / size_of::<usize>()];
-        // It cannot fail with these arguments.
-        let _ =
-            Call::new(libc::SYS_getrusage, &[libc::RUSAGE_SELF as usize, usage.as_mut_ptr() as usize]).make();
-        let field = |offset: usize| usage[offset / size_of::<usize>()];
-        let peak_kibibytes = field(offset_of!(libc::rusage, ru_maxrss));
-        Self {
-            faults: field(offset_of!(libc::rusage, ru_minflt)),
-            peak_pages: (peak_kibibytes << 10) / PAGE_BYTES,
-        }
     }
 }
 

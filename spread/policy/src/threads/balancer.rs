@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::{EXCESS_MIN, Interval, Move, Sample, ThreadId};
+use super::{EXCESS_MIN, Interval, Move, Sample, ThreadId};
 
 /// The time constant of the average of a thread's load.
 const LOAD_TIME: f64 = 0.05;
@@ -70,6 +70,7 @@ impl History {
 pub(crate) struct Balancer {
     cpus: Vec<f64>,
     histories: BTreeMap<ThreadId, History>,
+    other_loads: Vec<f64>,
 }
 
 /// The load of each rank after the moves so far.
@@ -81,10 +82,12 @@ struct Plan<'a> {
 
 impl Balancer {
     pub(crate) fn new(cpus: &[u32]) -> Self {
-        Self { cpus: cpus.iter().copied().map(f64::from).collect(), histories: BTreeMap::new() }
+        let cpus = cpus.iter().copied().map(f64::from).collect();
+        Self { cpus, histories: BTreeMap::new(), other_loads: Vec::new() }
     }
 
     pub(crate) fn observe(&mut self, interval: &Interval) {
+        self.other_loads.clone_from(&interval.other_loads);
         let before = std::mem::take(&mut self.histories);
         for sample in &interval.threads {
             let mut history = before.get(&sample.thread).copied().unwrap_or_default();
@@ -96,7 +99,7 @@ impl Balancer {
     /// A thread is taken to be busy until it has been measured for long enough.
     pub(crate) fn admit(&self, threads: impl Iterator<Item = (ThreadId, usize)>) -> usize {
         let busy = History { load: 1.0, ..History::default() };
-        let mut plan = Plan::new(&self.cpus);
+        let mut plan = Plan::new(&self.cpus, &self.other_loads);
         for (thread, rank) in threads {
             plan.loads[rank] +=
                 self.histories.get(&thread).filter(|it| it.age > 2.0 * LOAD_TIME).unwrap_or(&busy).load;
@@ -105,7 +108,7 @@ impl Balancer {
     }
 
     pub(crate) fn balance(&self, samples: &[Sample]) -> Vec<Move> {
-        let mut plan = Plan::new(&self.cpus);
+        let mut plan = Plan::new(&self.cpus, &self.other_loads);
         let mut threads: Vec<_> =
             samples.iter().map(|sample| (sample, &self.histories[&sample.thread])).collect();
         for (sample, history) in &threads {
@@ -141,8 +144,10 @@ impl Balancer {
 }
 
 impl<'a> Plan<'a> {
-    fn new(cpus: &'a [f64]) -> Self {
-        Self { cpus, loads: vec![0.0; cpus.len()], moves: Vec::new() }
+    fn new(cpus: &'a [f64], other_loads: &[f64]) -> Self {
+        let mut loads = other_loads.to_vec();
+        loads.resize(cpus.len(), 0.0);
+        Self { cpus, loads, moves: Vec::new() }
     }
 
     fn is_overloaded(&self, rank: usize) -> bool {

@@ -346,6 +346,8 @@ fn spread_claims_replace_the_whole_claim_and_release_withdraws_them() {
     placement.claim_spread(loads, 1.02, &[4.0, 2.5, 1.0]);
     placement.claim_spread(loads, 1.06, &[3.0, 2.5]);
     assert_eq!(published(loads, 1.06), [3.0, 2.5, 0.0]);
+    assert_eq!(placement.other_loads(loads, 1.06), [0.0; 3]);
+    assert_eq!(Placement::default().other_loads(loads, 1.06), [3.0, 2.5, 0.0]);
     placement.release(loads, 1.07);
     for epoch in 0..10 {
         assert_eq!(published(loads, 1.07 + f64::from(epoch) * 0.05), [0.0; 3]);

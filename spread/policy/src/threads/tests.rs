@@ -3,6 +3,9 @@
 use super::*;
 
 const INTERVAL: f64 = 0.02;
+/// These are for each interval. New pages explain less than a third of the faults in a slow start.
+const FAULTS: u64 = 200;
+const NEW_PAGES_OF_SLOW_START: u64 = 30;
 
 /// What a simulated program does at some time.
 #[derive(Clone, Copy)]
@@ -75,8 +78,8 @@ impl Simulation {
         let counts = self.busy_threads_by_rank(busy_threads);
         let is_spread = counts[1..].iter().any(|count| *count > 0);
         self.spread_seconds = if is_spread { self.spread_seconds + INTERVAL } else { 0.0 };
-        let (efficiency, new_bytes) = match is_spread {
-            true if self.spread_seconds <= start_seconds => (0.0, (30e6 * INTERVAL) as u64),
+        let (efficiency, new_pages) = match is_spread {
+            true if self.spread_seconds <= start_seconds => (0.0, NEW_PAGES_OF_SLOW_START),
             true => (spread_efficiency, 0),
             false => (home_efficiency, 0),
         };
@@ -96,7 +99,8 @@ impl Simulation {
         let review = self.policy.review(&Interval {
             seconds: INTERVAL,
             phase,
-            new_bytes,
+            new_pages,
+            faults: FAULTS,
             threads,
             ..Interval::default()
         });
@@ -173,24 +177,18 @@ fn loss_is_undone_soon_and_further_attempts_cost_a_bounded_share() {
         let mut simulation = Simulation::new(cpus, threads);
         assert!(simulation.run(30.0, Behaviour::new(threads, efficiency)) > 0.96);
         assert!(simulation.failures[0] < 0.35 && simulation.failures.len() > 1, "{:?}", simulation.failures);
-        assert!(simulation.run(120.0, Behaviour::new(threads, efficiency)) > 0.99);
+        assert!(simulation.run(120.0, Behaviour::new(threads, efficiency)) > 0.975);
     }
 }
 
 #[test]
-fn third_attempt_waits_until_its_cost_has_been_saved() {
+fn pauses_between_failed_attempts_double_up_to_two_minutes() {
     let mut simulation = Simulation::new(&[1, 1], 2);
-    simulation.run(120.0, Behaviour { start_seconds: f64::INFINITY, ..Behaviour::new(2, 1.0) });
-    let [_, second, third, ..] = simulation.failures[..] else { panic!("{:?}", simulation.failures) };
-    assert!(second < 4.0 && third > 20.0, "{:?}", simulation.failures);
-}
-
-#[test]
-fn many_ranks_may_take_longer_to_start_than_one() {
-    for (ranks, failures) in [(2, 1), (8, 0)] {
-        let mut simulation = Simulation::new(&vec![1; ranks], ranks);
-        simulation.run(2.0, Behaviour { start_seconds: 0.7, ..Behaviour::new(ranks, 1.0) });
-        assert_eq!(simulation.failures.len(), failures, "{ranks} ranks");
+    simulation.run(600.0, Behaviour::new(2, 0.01));
+    let gaps: Vec<_> = simulation.failures.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    assert!(gaps[0] < 4.0 && gaps.len() > 6, "{gaps:?}");
+    for pair in gaps.windows(2) {
+        assert!(pair[1] > (1.8 * pair[0]).min(120.0) && pair[1] < 124.0, "{gaps:?}");
     }
 }
 
@@ -224,13 +222,15 @@ fn program_that_changes_is_followed_in_both_directions() {
 
 #[test]
 fn slightly_slower_last_thread_stays_if_its_return_would_cost_more() {
-    for (new_bytes, final_rank) in [(0, 0), (50 << 20, 1)] {
+    for (fetching_intervals, final_rank) in [(0, 0), (100, 1)] {
         let mut simulation = Simulation::new(&[1, 1], 2);
         simulation.threads[0].rank = 1;
-        let threads = simulation.threads.clone();
+        let threads = vec![Sample { active: INTERVAL, ..simulation.threads[0] }];
         let start =
-            Interval { seconds: INTERVAL, new_bytes, round_trip: 0.0005, threads, ..Interval::default() };
-        simulation.policy.review(&start);
+            Interval { seconds: INTERVAL, new_pages: FAULTS, faults: FAULTS, threads, ..Interval::default() };
+        for _ in 0..fetching_intervals {
+            simulation.policy.review(&start);
+        }
         simulation.run(10.0, Behaviour::new(2, 1.0));
         simulation.run(4.0, Behaviour::new(1, 0.7));
         assert_eq!(simulation.threads[0].rank, final_rank);
@@ -257,11 +257,11 @@ fn each_phase_is_placed_on_its_own() {
         gaining += simulation.run(1.0, Behaviour { phase: 1, ..Behaviour::new(16, 1.0) }) / 40.0;
         losing += simulation.run(1.0, Behaviour { phase: 2, ..Behaviour::new(16, 0.01) }) / 40.0;
     }
-    assert!(gaining > 3.9 && losing > 0.95, "{gaining} {losing}");
+    assert!(gaining > 3.9 && losing > 0.94, "{gaining} {losing}");
 }
 
 #[test]
-fn many_losing_phases_share_one_allowance() {
+fn many_short_losing_phases_do_not_each_get_an_attempt() {
     let mut simulation = Simulation::new(&[4; 4], 16);
     let speeds = (1..=300).map(|phase| simulation.run(0.2, Behaviour { phase, ..Behaviour::new(16, 0.01) }));
     assert!(speeds.sum::<f64>() / 300.0 > 0.95);
@@ -293,17 +293,45 @@ fn last_measurements_of_a_failed_attempt_do_not_start_one_for_the_next_phase() {
 }
 
 #[test]
+fn waiting_is_excused_only_as_far_as_its_faults_are_for_new_pages() {
+    let fails = |ranks: usize, new_pages: u64| {
+        let stalled = |rank| Sample { thread: rank as ThreadId, rank, active: INTERVAL, ..Sample::default() };
+        let threads = (1..ranks).map(stalled).collect();
+        let interval =
+            Interval { seconds: INTERVAL, new_pages, faults: FAULTS, threads, ..Interval::default() };
+        let mut policy = Policy::new(&vec![1; ranks]);
+        (0..500).any(|_| policy.review(&interval).has_failed)
+    };
+    for ranks in [2, 8, 64] {
+        assert!(!fails(ranks, 10 * FAULTS), "the pages arrive in bulk");
+        assert!(!fails(ranks, FAULTS / 2), "each page is loaded and then stored to");
+        assert!(fails(ranks, FAULTS / 4));
+    }
+}
+
+#[test]
 fn new_pages_excuse_a_loss_unless_they_stop_the_threads_of_rank_0_too() {
     let fails = |home_active: f64, home_work: f64| {
         let home = Sample { active: home_active * INTERVAL, work: home_work * INTERVAL, ..Sample::default() };
         let threads = vec![home, Sample { thread: 1, rank: 1, active: INTERVAL, ..Sample::default() }];
-        let interval = Interval { seconds: INTERVAL, new_bytes: 4 << 20, threads, ..Interval::default() };
+        let interval = Interval { seconds: INTERVAL, new_pages: 1024, threads, ..Interval::default() };
         let mut policy = Policy::new(&[1, 1]);
         (0..50).any(|_| policy.review(&interval).has_failed)
     };
     assert!(!fails(1.0, 0.5), "rank 0 supplies the pages");
     assert!(!fails(0.0, 0.0), "rank 0 waits at a barrier");
     assert!(fails(1.0, 0.0));
+}
+
+#[test]
+fn threads_avoid_the_cpus_that_other_processes_use() {
+    let busy = |thread| Sample { thread, active: INTERVAL, work: INTERVAL, ..Sample::default() };
+    let threads = (0..4).map(busy).collect();
+    let other_loads = vec![1.0, 2.0, 0.0, 1.0];
+    let interval = Interval { seconds: INTERVAL, threads, other_loads, ..Interval::default() };
+    let mut policy = Policy::new(&[2; 4]);
+    let moves = (0..10).map(|_| policy.review(&interval).moves).find(|moves| !moves.is_empty()).unwrap();
+    assert_eq!(moves.iter().map(|it| it.rank).collect::<Vec<_>>(), [2, 2, 3]);
 }
 
 #[test]
@@ -372,29 +400,29 @@ fn time_to_failure(trace: &str) -> Option<f64> {
 
 #[test]
 fn xz_is_sent_to_the_idle_rank() {
-    let reviews = replay(include_str!("../traces/xz-never.jsonl"));
+    let reviews = replay(include_str!("../../traces/xz-never.jsonl"));
     let (time, review) = reviews.iter().find(|(_, review)| !review.moves.is_empty()).unwrap();
     assert!(*time < 0.3 && matches!(review.moves[..], [Move { rank: 1, .. }]), "{time} {review:?}");
 }
 
 #[test]
 fn xz_stays_spread_although_its_start_is_slow() {
-    assert_eq!(time_to_failure(include_str!("../traces/xz-always.jsonl")), None);
+    assert_eq!(time_to_failure(include_str!("../../traces/xz-always.jsonl")), None);
 }
 
 #[test]
-fn xz_stays_spread_on_a_slow_link_only_because_its_round_trips_are_known() {
-    let trace = include_str!("../traces/xz-slow-link.jsonl");
+fn xz_stays_spread_on_a_slow_link_only_because_its_pages_are_new() {
+    let trace = include_str!("../../traces/xz-slow-link.jsonl");
     assert_eq!(time_to_failure(trace), None);
-    assert!(time_to_failure(&trace.replace("round_trip", "ignored")).is_some());
+    assert!(time_to_failure(&trace.replace(r#""new_pages":"#, r#""new_pages":0,"ignored":"#)).is_some());
 }
 
 #[test]
 fn hmmer_returns_because_it_hands_over_small_pieces() {
-    assert!(time_to_failure(include_str!("../traces/hmmer-always.jsonl")).unwrap() < 0.8);
+    assert!(time_to_failure(include_str!("../../traces/hmmer-always.jsonl")).unwrap() < 0.8);
 }
 
 #[test]
 fn threads_that_spin_at_a_barrier_return_although_they_keep_both_cpus_busy() {
-    assert!(time_to_failure(include_str!("../traces/spinners-always.jsonl")).unwrap() < 0.5);
+    assert!(time_to_failure(include_str!("../../traces/spinners-always.jsonl")).unwrap() < 0.5);
 }

@@ -225,6 +225,12 @@ impl Placement {
         self.replace_claim(loads, Claim::default(), now);
     }
 
+    /// Returns the load that the other processes have claimed on each rank.
+    pub fn other_loads(&self, loads: Loads<'_>, now: f64) -> Vec<f64> {
+        let own = |rank| self.spread_claims.get(rank).copied().unwrap_or(self.claim);
+        loads.ranks().map(|rank| loads.others(rank, own(rank), now)).collect()
+    }
+
     /// Withdraws all claims at once, for `exit` and `exec`.
     pub fn release(&mut self, loads: Loads<'_>, now: f64) {
         self.withdraw_spread_claims(loads, now);
