@@ -21,6 +21,9 @@ const HOME: usize = 0;
 const GAIN_MIN: f64 = 0.2;
 /// A higher gain does not pay for a move any sooner, so a short command stays however crowded its rank is.
 const GAIN_MAX: f64 = 2.0;
+/// Crowding rank 0 is worse than crowding another, because it serves all calls and starts all processes. A
+/// surplus process is also of more use elsewhere, where it takes over at once when its neighbour ends.
+const HOME_WEIGHT: f64 = 1.4;
 /// A process *computes* if it would wait at most this long for round trips in each second of work. With more
 /// calls, rank 0 would be about as busy serving them as it is running the process.
 const WAITING_MAX: f64 = 3.0;
@@ -93,7 +96,8 @@ impl Demand {
         let (before, after) = (crowding(others), crowding(others + self.load(rank)));
         let suffered = self.threads * (self.slowdown_by_calls(rank) * after).ln();
         let caused = others * (after / before).ln();
-        (suffered + caused) / self.threads.max(1.0)
+        let weight = if rank == HOME { HOME_WEIGHT } else { 1.0 };
+        weight * (suffered + caused) / self.threads.max(1.0)
     }
 }
 

@@ -62,7 +62,8 @@ fn two_processes_get_a_rank_each_at_once_and_stay() {
 fn three_processes_on_two_cpus_do_not_trade_places() {
     let mut job = Simulation::new(&[1, 1], copies(3, &[compute(20.0)]));
     job.run_until(15.0);
-    assert_result(&job, 1.98, 1);
+    assert_eq!(job.processes_by_rank(), [1, 2]);
+    assert_result(&job, 1.98, 2);
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn three_jobs_at_a_time_keep_two_cpus_busy() {
     let mut job = Simulation::new(&[1, 1], varied(60, |seconds| vec![compute(seconds)]));
     job.jobs = 3;
     job.finish();
-    assert_result(&job, 1.9, 45);
+    assert_result(&job, 1.95, 60);
 }
 
 #[test]
@@ -232,13 +233,15 @@ fn a_pool_fills_64_ranks_with_one_move_for_each_worker() {
 }
 
 #[test]
-fn a_pool_with_twice_as_many_workers_as_cpus_is_balanced() {
+fn a_pool_with_twice_as_many_workers_as_cpus_is_balanced_and_spares_rank_0() {
     let mut job = Simulation::new(&[32; 16], copies(1024, &[compute(10.0)]));
     job.run_until(5.0);
     let counts = job.processes_by_rank();
-    assert!(counts.iter().all(|count| (60..=80).contains(count)), "{counts:?}");
+    assert!((40..60).contains(&counts[HOME]), "{counts:?}");
+    assert!(counts[1..].iter().all(|count| (60..=80).contains(count)), "{counts:?}");
     job.finish();
-    assert_result(&job, 450.0, 1100);
+    // The ranks finish at slightly different times, and then take work from each other.
+    assert_result(&job, 490.0, 1600);
 }
 
 #[test]
