@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use std::arch::asm;
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, c_void};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicPtr, AtomicU32};
@@ -142,16 +142,16 @@ impl Original {
     }
 
     /// # Safety
-    /// The function must take these four words, and return an `int`.
-    pub(crate) unsafe fn call(&self, [first, second, third, fourth]: [usize; 4]) -> c_int {
-        type Function = unsafe extern "C" fn(usize, usize, usize, usize) -> c_int;
+    /// The function must take at most these four words, and return a `T`.
+    pub(crate) unsafe fn call<T>(&self, [first, second, third, fourth]: [usize; 4]) -> T {
+        type Function<T> = unsafe extern "C" fn(usize, usize, usize, usize) -> T;
         // SAFETY: guaranteed by the caller.
         unsafe {
             // A lock around dlsym could deadlock with the constructor of a library.
             if self.address.load(Relaxed).is_null() {
                 self.address.store(libc::dlsym(libc::RTLD_NEXT, self.name.as_ptr()), Relaxed);
             }
-            std::mem::transmute::<*mut c_void, Function>(self.address.load(Relaxed))(
+            std::mem::transmute::<*mut c_void, Function<T>>(self.address.load(Relaxed))(
                 first, second, third, fourth,
             )
         }

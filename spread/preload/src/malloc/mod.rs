@@ -246,7 +246,8 @@ extern "C" fn on_thread_exit(_: *mut c_void) {
 pub(crate) fn forget_parent() {
     FORKS.fetch_add(1, SeqCst);
     slot().set(NEW);
-    for idle in IDLE.iter() {
+    // Each page that a child writes is copied, and there cannot be more idle heaps than have been created.
+    for idle in IDLE.iter().take(THREADS.load(SeqCst) as usize).filter(|idle| idle.load(SeqCst) != 0) {
         idle.store(0, SeqCst);
     }
 }
@@ -461,4 +462,13 @@ unsafe extern "C" fn pthread_create(
     with_heap(|heap| heap.isolator.renew());
     // SAFETY: glibc defines the function with such a signature, and the arguments are the caller's.
     apart(|| unsafe { CREATE.call([thread, attributes, function, argument]) })
+}
+
+/// Keeps the objects of a locale together. Most commands load one, and nobody writes them afterwards, so
+/// isolating them would only cost over a hundred pages.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn setlocale(category: c_int, name: usize) -> usize {
+    static SET: Original = Original::new(c"setlocale");
+    // SAFETY: glibc defines the function with such a signature, and the arguments are the caller's.
+    apart(|| unsafe { SET.call([category as usize, name, 0, 0]) })
 }

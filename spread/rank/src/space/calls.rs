@@ -1,5 +1,6 @@
 //! mmap(2) and its relatives. The kernel performs them, unless the pages are in the shared file.
 
+use std::mem::offset_of;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
@@ -86,10 +87,17 @@ impl Mapping {
         if !is_private && !self.path().read_link().is_ok_and(|file| file.ends_with("gconv-modules.cache")) {
             return None;
         }
-        let metadata = self.path().metadata().ok()?;
-        let covered = (metadata.len() as usize).saturating_sub(self.offset).min(self.bytes);
-        let fits = covered <= memory::board().machine.memory_bytes.load(SeqCst) / 4;
-        (metadata.is_file() && fits).then_some(covered)
+        let covered = self.regular_file_bytes()?.saturating_sub(self.offset).min(self.bytes);
+        (covered <= memory::board().machine.memory_bytes.load(SeqCst) / 4).then_some(covered)
+    }
+
+    /// Returns the size of the file, unless it is of another type or the descriptor is not open.
+    fn regular_file_bytes(&self) -> Option<usize> {
+        let mut status = [0_usize; size_of::<libc::stat>() / size_of::<usize>()];
+        Call::new(libc::SYS_fstat, &[self.file, status.as_mut_ptr() as usize]).make().ok()?;
+        let field = |offset: usize| status[offset / size_of::<usize>()];
+        let is_regular = field(offset_of!(libc::stat, st_mode)) as u32 & libc::S_IFMT == libc::S_IFREG;
+        is_regular.then(|| field(offset_of!(libc::stat, st_size)))
     }
 
     /// Linux shows a program its own writes to a file even in a private mapping, which a copy would not.
