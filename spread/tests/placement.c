@@ -20,6 +20,18 @@ static void reset(void) {
     CHECK(own_rounds == 0);
 }
 
+/* Threads that only take turns may need just one CPU, and would then never leave. A team therefore computes
+ * until its last thread is on another rank. */
+static void leave_rank_0(void) {
+#pragma omp parallel
+    while (!__atomic_load_n(&has_been_remote, __ATOMIC_SEQ_CST)) {
+        for (volatile int step = 0; step < 100000; step++) {}
+        if (is_last_thread() && local_pid() != main_pid) {
+            __atomic_store_n(&has_been_remote, true, __ATOMIC_SEQ_CST);
+        }
+    }
+}
+
 /* Does nothing but communicate, and checks that a move is invisible to the thread. */
 static void contend(long round) {
     CHECK(omp_get_num_threads() == team_size && own_rounds++ == round);
@@ -34,16 +46,10 @@ static void contend(long round) {
 #pragma omp barrier
 }
 
-/* Each return must last for many regions, although the threads may try again later. */
-static void short_regions(void) {
-    enum { LASTING = 200 };
-    long round = 0;
-    reset();
-    for (int streak = 0; streak < LASTING; streak = has_returned ? streak + 1 : 0, round++) {
-        has_returned = false;
-#pragma omp parallel
-        contend(round);
-    }
+/* Each return must last for this many regions, although the threads may try again later. */
+enum { LASTING = 200 };
+
+static void regions_with_a_given_size(long round) {
     for (int streak = 0; streak < LASTING; streak = has_returned ? streak + 1 : 0, round++) {
         has_returned = false;
 #pragma omp parallel num_threads(team_size)
@@ -51,8 +57,21 @@ static void short_regions(void) {
     }
 }
 
+static void short_regions(void) {
+    long round = 0;
+    reset();
+    leave_rank_0();
+    for (int streak = 0; streak < LASTING; streak = has_returned ? streak + 1 : 0, round++) {
+        has_returned = false;
+#pragma omp parallel
+        contend(round);
+    }
+    regions_with_a_given_size(round);
+}
+
 static void long_region(void) {
     reset();
+    leave_rank_0();
 #pragma omp parallel
     for (long round = 0; !has_returned; round++) contend(round);
 }
