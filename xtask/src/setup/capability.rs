@@ -12,6 +12,8 @@ pub(super) struct Need(pub(super) Probe, pub(super) &'static str);
 
 const BUSYBOX: Need = Need(StaticProgram("/bin/busybox"), "busybox-static");
 const CC: Need = Need(Program("cc"), "gcc");
+const MAKE: Need = Need(Program("make"), "make");
+const JOBLIB: Need = Need(PythonModule("joblib"), "python3-joblib");
 const CXX: Need = Need(Program("g++"), "g++");
 const FIO: Need = Need(Program("fio"), "fio");
 const IP: Need = Need(AdminProgram("ip"), "iproute2");
@@ -60,7 +62,7 @@ pub(crate) enum Capability {
     Mpi,
     /// Build and run the programs that test scifs spread
     Spread,
-    /// Measure the speed-up of threaded and OpenMP applications
+    /// Measure the speed-up of native applications
     Applications,
     /// Run third-party file system tests
     FileTests,
@@ -154,6 +156,11 @@ impl Capability {
             ],
             Self::Applications => &[
                 Need(Program("bwa"), "bwa"),
+                Need(Program("bzip2"), "bzip2"),
+                Need(File("/usr/src/googletest/CMakeLists.txt"), "googletest"),
+                CXX,
+                JOBLIB,
+                MAKE,
                 Need(Program("gm"), "graphicsmagick"),
                 Need(Program("povray"), "povray"),
                 Need(Program("primesieve"), "primesieve-bin"),
@@ -178,8 +185,8 @@ impl Capability {
                 Need(AdminProgram("iptables"), "iptables"),
                 Need(Program("ssh"), "openssh-client"),
                 Need(Probe::Sshd, "openssh-server"),
-                Need(Program("make"), "make"),
-                Need(PythonModule("joblib"), "python3-joblib"),
+                MAKE,
+                JOBLIB,
                 Need(PythonModule("numpy"), "python3-numpy"),
                 CC,
                 IP,

@@ -81,14 +81,14 @@ pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
     bench::build_jar()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let chart = out.path().join("chart.svg");
-    // The second run must keep the bar of the first.
-    for application in ["xz", "muscle"] {
+    // Each run must keep the bars of the earlier ones.
+    for application in ["xz", "muscle", "xargs"] {
         let mut benchmark = bench::speed_up_command(&scifs_program());
         benchmark.args(["applications", "--link", "lan", "--rounds", "1", "--only", application]);
         runner.check(benchmark.arg("--chart").arg(&chart))?;
     }
     let drawing = std::fs::read_to_string(&chart).context(|| format!("read {}", chart.display()))?;
-    if !drawing.contains(">xz<") || !drawing.contains(">MUSCLE<") {
+    if ![">xz<", ">MUSCLE<", ">xargs<"].iter().all(|title| drawing.contains(title)) {
         runner.fail(&format!("the chart lacks an application:\n{drawing}"));
     }
     missing_program(runner, &chart)

@@ -205,8 +205,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 60, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
-    suite("spread", EveryCommit, Busy, 50, Rust(SPREAD, rust::spread))
-        .about("threaded and OpenMP programs on two hosts, as an ordinary user"),
+    suite("spread", EveryCommit, Busy, 100, Rust(SPREAD, rust::spread))
+        .about("processes, threads and OpenMP on two hosts, as an ordinary user"),
     suite("ssh/jobs", EveryCommit, Light, 150, Programs(python::jobs_on_hosts))
         .about("jobs with --hosts and their endings, through sshd as ordinary users"),
     suite("jvm/2", EveryCommit, Alone, 55, Rust(LAUNCHER.part("2/3"), jvm::launcher))

@@ -18,6 +18,9 @@ final class Chart {
   private static final int ROW_HEIGHT = 27;
   private static final int FOOTER_HEIGHT = 24;
 
+  /** The legend is as wide as this many panels. */
+  private static final int LEGEND_PANELS = 3;
+
   // People with a weak sense of red and green can tell these apart.
   private static final String GAIN = "#0072b2";
   private static final String LOSS = "#d55e00";
@@ -26,13 +29,17 @@ final class Chart {
   private final StringBuilder svg = new StringBuilder();
   private final Map<Application, Times> results;
 
+  /** Each has a panel. */
+  private final List<Kind> kinds;
+
   /** Where the last row of the longest panel ends. */
   private final int bottom;
 
   private Chart(Map<Application, Times> results) {
     this.results = results;
+    kinds = results.keySet().stream().map(Application::kind).distinct().sorted().toList();
     int rows = 0;
-    for (Kind kind : Kind.values()) {
+    for (Kind kind : kinds) {
       rows = Math.max(rows, ranked(kind).size());
     }
     bottom = HEADER_HEIGHT + rows * ROW_HEIGHT;
@@ -46,13 +53,13 @@ final class Chart {
     add(
         "<svg xmlns='http://www.w3.org/2000/svg' width='%d' height='%d' viewBox='0 0 %1$d %2$d'"
             + " font-family='sans-serif' font-size='12'>",
-        PANEL_WIDTH * Kind.values().length, bottom + FOOTER_HEIGHT);
+        PANEL_WIDTH * Math.max(kinds.size(), LEGEND_PANELS), bottom + FOOTER_HEIGHT);
     add("<title>The speed-up of each application over one CPU</title>");
     // The page behind the chart may be dark.
     add("<rect width='100%%' height='100%%' fill='white'/>");
     drawLegend(link);
-    for (Kind kind : Kind.values()) {
-      drawPanel(kind, kind.ordinal() * PANEL_WIDTH + NAME_WIDTH);
+    for (Kind kind : kinds) {
+      drawPanel(kind, kinds.indexOf(kind) * PANEL_WIDTH + NAME_WIDTH);
     }
     add("</svg>");
     return svg.toString();

@@ -2,12 +2,21 @@ package bench.applications;
 
 import static bench.applications.Kind.JAVA;
 import static bench.applications.Kind.OPENMP;
+import static bench.applications.Kind.PROCESSES;
 import static bench.applications.Kind.THREADS;
 
 import java.util.Locale;
 
 /** The applications that are measured, and the output by which their runs are compared. */
 public enum Application {
+  /** A build of GoogleTest with g++. */
+  MAKE("make", PROCESSES, Output.files("*.o")),
+  /** Many runs of bzip2, which reads its input in small pieces. */
+  XARGS("xargs", PROCESSES, Output.files(Output.STDOUT)),
+  /** A pool of Python's multiprocessing. */
+  POOL("Python pool", PROCESSES, Output.files(Output.STDOUT)),
+  /** Workers of joblib, which all read one array. */
+  JOBLIB("joblib", PROCESSES, Output.files(Output.STDOUT)),
   /** A compressor. */
   XZ("xz", THREADS, Output.files(Output.STDOUT)),
   /** Another compressor. */
@@ -62,7 +71,7 @@ public enum Application {
     return title;
   }
 
-  /** Returns how the application creates its threads. */
+  /** Returns where the application's parallelism is. */
   public Kind kind() {
     return kind;
   }

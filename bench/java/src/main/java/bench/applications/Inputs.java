@@ -138,6 +138,11 @@ final class Inputs {
     return file("scene.pov", (out, random) -> out.write(SCENE));
   }
 
+  /** Returns a file with the given contents, such as a script. */
+  Path text(String name, String contents) throws IOException, InterruptedException {
+    return file(name, (out, random) -> out.write(contents));
+  }
+
   /** Each character becomes one byte, so a generator can also write binary data. */
   private Path file(String name, Generator generator) throws IOException, InterruptedException {
     WorkDirectory.Producer producer =

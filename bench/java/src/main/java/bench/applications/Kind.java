@@ -1,7 +1,8 @@
 package bench.applications;
 
-/** How an application creates its threads, which decides the runtime that distributes them. */
+/** Where the parallelism of an application is, which decides how SciFS distributes it. */
 public enum Kind {
+  PROCESSES("Processes"),
   THREADS("Threads"),
   OPENMP("OpenMP"),
   JAVA("Java");

@@ -35,7 +35,12 @@ public final class Preparation {
   public Invocation prepare(Application application, Size size)
       throws IOException, InterruptedException {
     NativePrograms natives = new NativePrograms(work, size);
+    ProcessPrograms processes = new ProcessPrograms(work, size);
     return switch (application) {
+      case MAKE -> processes.make();
+      case XARGS -> processes.xargs();
+      case POOL -> processes.pool();
+      case JOBLIB -> processes.joblib();
       case XZ -> natives.xz();
       case ZSTD -> natives.zstd();
       case PRIMESIEVE -> natives.primesieve();
