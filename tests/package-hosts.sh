@@ -1,10 +1,10 @@
 #!/bin/bash
 # Runs jobs with --hosts from the tarball, the wheel and the Debian package, as the manual describes.
-#   tests/hosts/hosts.sh --share-files --share-pids tests/package-hosts.sh FIRST SECOND
+#   tests/hosts/hosts.sh --share-files --share-pids tests/package-hosts.sh FIRST SECOND PYTHON
 # package.sh has prepared two Debian roots without SciFS, with sshd and the user `ordinary`. Only the first has
 # the packages and the programs, in its /tmp.
 set -euo pipefail
-roots=("$1" "$2")
+roots=("$1" "$2") python=$3
 
 # Usage: as_root HOST SCRIPT
 as_root() {
@@ -45,11 +45,10 @@ run_jobs '
     tar -xf /tmp/scifs-*-linux-*.tar.gz -C ~/scifs --strip-components=1
     export PATH=~/scifs/bin:$PATH'
 
-# The hosts cannot reach PyPI, so NumPy is Debian's. The suite `wheel` tests the dependencies.
-run_jobs '
-    python3 -m venv --system-site-packages venv
+run_jobs "
+    $python -m venv venv
     . venv/bin/activate
-    pip install --no-deps /tmp/scifs-*.whl'
+    pip install --no-compile --no-index --find-links /tmp /tmp/scifs-*.whl"
 
 as_root 0 'apt-get install --yes --no-install-recommends /tmp/scifs_*.deb'
 run_jobs 'test "$(command -v scifs)" = /usr/bin/scifs'

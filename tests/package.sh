@@ -1,15 +1,16 @@
 #!/bin/sh
 # Installs the packages in DIR in a new, minimal Debian root of this machine's release, and uses them.
-#   tests/package.sh DIR
+#   tests/package.sh DIR PYTHON WHEELS
+# PYTHON is the interpreter for the wheel, and WHEELS is a directory with a wheel of NumPy for it.
 # It needs root. Its mounts and processes are in private namespaces, so they end with it.
 set -eu
 if [ $$ != 1 ]; then
     work=$(mktemp -d)
     trap 'rmdir "$work"' EXIT
-    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$work"
+    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$1" "$work" "$2" "$3"
     exit
 fi
-packages=$1 root=$2/first second_root=$2/second
+packages=$1 root=$2/first second_root=$2/second python=$3 wheels=$4
 
 # Every package has a checksum, and it is correct.
 (cd "$packages" && sha256sum --check --strict SHA256SUMS)
@@ -30,6 +31,13 @@ mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1
 examples=$(dirname "$0")/../examples
 cp "$packages"/* "$examples/readme/counter.c" "$examples/openmp/primes.c" "$root/tmp"
 cp "$(dirname "$0")/tarball.sh" "$root/tmp"
+cp "$wheels"/numpy-*.whl "$root/tmp"
+# If the interpreter is Debian's, the root installs its package. Any other is copied to where it expects to be.
+python_prefix=${python%/bin/*}
+if [ "$python_prefix" != /usr ]; then
+    mkdir -p "$root$python_prefix"
+    cp --archive "$python_prefix/." "$root$python_prefix"
+fi
 javac --release 17 -d "$root/tmp" "$examples/readme/Primes.java"
 # The nodes cannot reach the suite's log of protocol violations, so they get one that this script checks.
 violations=/run/violations
@@ -37,7 +45,7 @@ install -m 666 /dev/null "$root$violations"
 trap 'if cat "$2"/*$violations | grep .; then exit 1; fi' EXIT
 
 chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive \
-    SCIFS_VIOLATION_LOG=$violations sh -eux -c '
+    SCIFS_VIOLATION_LOG=$violations PYTHON="$python" sh -eux -c '
 cd /tmp
 install() { apt-get install --yes --no-install-recommends "$@" > apt.log 2>&1 || { cat apt.log; exit 1; }; }
 apt-get update --quiet=2
@@ -77,12 +85,15 @@ mkdir -p empty/etc
 systemd-sysusers --root="$PWD/empty" - < /usr/lib/sysusers.d/scifs.conf
 grep ^scifs: empty/etc/group
 
-install python3-numpy
-python3 -m zipfile --extract scifs-*.whl .
-python3 -c "import scifs; scifs.array(\"/dsm/ones.npy\", (10,), \"int64\")[:] = 1"
-scifs exec -v python3 -c "import numpy; print(numpy.load(\"/dsm/ones.npy\", \"r+\").sum())" > log 2>&1
+test -x "$PYTHON" || install "${PYTHON##*/}-venv"
+"$PYTHON" -m venv /opt/venv
+/opt/venv/bin/pip install --quiet --no-compile --no-index --find-links . scifs-*.whl
+/opt/venv/bin/python -c "import scifs; scifs.array(\"/dsm/ones.npy\", (10,), \"int64\")[:] = 1"
+scifs exec -v /opt/venv/bin/python -c "import numpy; print(numpy.load(\"/dsm/ones.npy\", \"r+\").sum())" \
+    > log 2>&1
 grep "by userfaultfd" log
 grep -x 10 log
+rm -r /opt/venv
 
 umount /dsm
 dpkg --purge scifs
@@ -96,7 +107,7 @@ runuser -u ordinary -- sh -x tarball.sh /tmp
 # This policy keeps sshd from starting in the network of this machine.
 printf "#!/bin/sh\nexit 101\n" > /usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
-install openssh-client openssh-server python3-venv xz-utils
+install openssh-client openssh-server xz-utils
 cd /home/ordinary
 rm -rf ./* .cache
 runuser -u ordinary -- mkdir .ssh
@@ -109,5 +120,6 @@ cp --archive --one-file-system "$root/." "$second_root"
 find "$second_root/tmp" -mindepth 1 -delete
 mount -t proc proc "$second_root/proc"
 tests=$(dirname "$0")
-"$tests/hosts/hosts.sh" --share-files --share-pids "$tests/package-hosts.sh" "$root" "$second_root"
+"$tests/hosts/hosts.sh" --share-files --share-pids \
+    "$tests/package-hosts.sh" "$root" "$second_root" "$python"
 echo "1 passed, 0 failed"

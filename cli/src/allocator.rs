@@ -8,9 +8,6 @@ use std::time::Duration;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay`, for which the bindings have no name.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Sets the allocator's options. This must be the first call of `main`.
@@ -18,7 +15,7 @@ pub(crate) fn configure() {
     // Buffers for diffs and messages are freed and allocated in bursts. With the default of 10 ms, the
     // allocator would return them to the kernel in between and fault them in again.
     // SAFETY: no other thread exists yet.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 500) };
+    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_purge_delay, 500) };
 }
 
 /// Starts a thread that returns free memory, including that of exited threads. The allocator itself does so

@@ -14,6 +14,7 @@
     <dependency>
       <groupId>org.apache.lucene</groupId>
       <artifactId>lucene-core</artifactId>
+      <!-- Lucene 10 does not run on JDK 17. -->
       <version>9.12.3</version>
     </dependency>
   </dependencies>

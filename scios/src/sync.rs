@@ -82,6 +82,8 @@ pub struct Guard<G> {
 pub type MutexGuard<'a, T> = Guard<parking_lot::MutexGuard<'a, T>>;
 pub type RwLockReadGuard<'a, T> = Guard<parking_lot::RwLockReadGuard<'a, T>>;
 pub type RwLockWriteGuard<'a, T> = Guard<parking_lot::RwLockWriteGuard<'a, T>>;
+pub type RecursiveReadGuard<'a, T> = Guard<parking_lot::RecursiveRwLockReadGuard<'a, T>>;
+pub type RecursiveWriteGuard<'a, T> = Guard<parking_lot::RecursiveRwLockWriteGuard<'a, T>>;
 
 #[derive(Debug)]
 struct WakeOnDrop {
@@ -166,12 +168,6 @@ impl<T> RwLock<T> {
         acquire(address_of(self), || self.0.try_read(), || self.0.read())
     }
 
-    /// Works like `read`, but does not queue behind a waiting writer while there are other readers.
-    #[inline]
-    pub fn read_recursive(&self) -> RwLockReadGuard<'_, T> {
-        acquire(address_of(self), || self.0.try_read_recursive(), || self.0.read_recursive())
-    }
-
     pub fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
         try_acquire(address_of(self), || self.0.try_read())
     }
@@ -199,6 +195,42 @@ impl<T> RwLock<T> {
 
     pub fn is_locked_exclusive(&self) -> bool {
         self.0.is_locked_exclusive()
+    }
+}
+
+/// A lock whose readers choose whether they queue behind a waiting writer.
+#[derive(Debug, Default)]
+pub struct RecursiveRwLock<T> {
+    lock: parking_lot::RecursiveRwLock<T>,
+    /// A writer holds this while it waits, because `lock` itself always admits further readers.
+    turnstile: parking_lot::Mutex<()>,
+}
+
+impl<T> RecursiveRwLock<T> {
+    #[inline]
+    pub fn read(&self) -> RecursiveReadGuard<'_, T> {
+        let block = || {
+            if self.turnstile.is_locked() {
+                drop(self.turnstile.lock());
+            }
+            self.lock.read()
+        };
+        acquire(address_of(self), || self.lock.try_read(), block)
+    }
+
+    /// Works like `read`, but does not queue behind a waiting writer while there are other readers.
+    #[inline]
+    pub fn read_recursive(&self) -> RecursiveReadGuard<'_, T> {
+        acquire(address_of(self), || self.lock.try_read(), || self.lock.read())
+    }
+
+    #[inline]
+    pub fn write(&self) -> RecursiveWriteGuard<'_, T> {
+        let block = || {
+            let _turn = self.turnstile.lock();
+            self.lock.write()
+        };
+        acquire(address_of(self), || self.lock.try_write(), block)
     }
 }
 

@@ -1,14 +1,15 @@
 #!/bin/sh
 # Installs WHEEL as an ordinary user in a new virtual environment, and runs the tests of this directory.
-#   tests/wheel/run.sh WHEEL DEPENDENCIES [PYTEST ARGUMENT]...
-# DEPENDENCIES is a directory with the wheels of bindings/python/requirements-*.txt. The script needs root. Its
-# mounts, processes and networks are in private namespaces, so they end with it.
+#   tests/wheel/run.sh PYTHON WHEEL DEPENDENCIES [PYTEST ARGUMENT]...
+# PYTHON is an interpreter that every user can run. DEPENDENCIES is a directory with the wheels of
+# bindings/python/requirements-*.txt. The script needs root. Its mounts, processes and networks are in private
+# namespaces, so they end with it.
 set -eu
 if [ $$ != 1 ]; then
     exec unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
 fi
-wheel=$(realpath "$1") dependencies=$(realpath "$2") source=$(realpath "$(dirname "$0")/../..")
-shift 2
+python=$1 wheel=$(realpath "$2") dependencies=$(realpath "$3") source=$(realpath "$(dirname "$0")/../..")
+shift 3
 
 # The user may be unable to reach the source tree, and each host gets a /tmp of its own.
 mount -t tmpfs -o mode=755 none /run
@@ -32,7 +33,7 @@ trap 'if grep . $violations; then exit 1; fi' EXIT
 
 clean() { env -i HOME=/run/home PATH=/usr/sbin:/usr/bin:/sbin:/bin SCIFS_VIOLATION_LOG=$violations "$@"; }
 as_user() { clean setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"; }
-as_user python3 -m venv venv
+as_user "$python" -m venv venv
 as_user venv/bin/pip install --quiet --no-compile --no-index --find-links wheels \
     --constraint requirements-dev.txt --constraint requirements-ray.txt \
     "wheels/$(basename "$wheel")" auditwheel distributed pytest pytest-timeout ray

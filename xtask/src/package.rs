@@ -25,8 +25,7 @@ pub(crate) struct Options {
 /// The staging tree, where the dpkg tools expect it.
 const TREE: &str = "debian/scifs";
 const CHECKSUMS: &str = "SHA256SUMS";
-const CAPABILITIES: [Capability; 4] =
-    [Capability::Packaging, Capability::Image, Capability::Java, Capability::Python];
+const CAPABILITIES: [Capability; 3] = [Capability::Packaging, Capability::Image, Capability::Java];
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let out = options.out.clone().unwrap_or_else(|| paths::target().join("packages"));

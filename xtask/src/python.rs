@@ -14,6 +14,11 @@ pub(crate) const PACKAGE: &str = "bindings/python";
 const REQUIREMENTS: &str = "bindings/python/requirements-dev.txt";
 const RAY_REQUIREMENTS: &str = "bindings/python/requirements-ray.txt";
 
+/// Returns a name such as `python3.14`. The version is the newest for which Ray has wheels.
+fn interpreter_name() -> String {
+    format!("python{}", include_str!("../../.python-version").trim())
+}
+
 pub(crate) struct Venv {
     root: PathBuf,
 }
@@ -21,18 +26,38 @@ pub(crate) struct Venv {
 impl Venv {
     /// Returns the environment, after creating it if it is missing or its requirements have changed.
     pub(crate) fn ensure() -> Result<Self, Error> {
-        setup::ensure(&[Capability::Python])?;
         let _lock = paths::lock("python")?;
         let venv = Self { root: paths::target().join("tools/python") };
         let wanted = paths::workspace().join(REQUIREMENTS);
         let installed = venv.root.join("requirements.txt");
         let requirements = fs::read(&wanted).context(|| format!("read {}", wanted.display()))?;
-        if fs::read(&installed).ok().as_ref() != Some(&requirements) {
-            output_of(Command::new("/usr/bin/python3").args(["-m", "venv", "--clear"]).arg(&venv.root))?;
+        let is_current = fs::read(&installed).ok().as_ref() == Some(&requirements)
+            && venv.bin().join(interpreter_name()).exists();
+        if !is_current {
+            venv.create()?;
             output_of(venv.command("pip").args(["install", "--no-compile", "--requirement", REQUIREMENTS]))?;
             fs::write(&installed, requirements).context(|| format!("write {}", installed.display()))?;
         }
         Ok(venv)
+    }
+
+    fn create(&self) -> Result<(), Error> {
+        let interpreter = interpreter_name();
+        let mut create = Command::new(&interpreter);
+        // pyenv chooses the version by the working directory.
+        create.current_dir(paths::workspace()).args(["-m", "venv", "--clear"]).arg(&self.root);
+        match output_of(&mut create) {
+            Err(Error::Spawn { .. }) => Err(Error::Usage(format!(
+                "the Python package needs {interpreter} on PATH; install it, for example with pyenv"
+            ))),
+            result => result.map(drop),
+        }
+    }
+
+    /// Returns the path of the interpreter from which the environment was made.
+    pub(crate) fn base_interpreter(&self) -> Result<PathBuf, Error> {
+        let link = self.bin().join("python");
+        link.canonicalize().context(|| format!("resolve {}", link.display()))
     }
 
     /// Returns the directory of the environment's programs.

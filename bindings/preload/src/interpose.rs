@@ -8,6 +8,8 @@ use std::ffi::{CStr, c_void};
 /// may be live across a cancellation point.
 macro_rules! interpose {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty $body:block)*) => {$(
+        // The standard library declares `read` without unwinding. This library cancels none of its threads.
+        #[allow(invalid_runtime_symbol_definitions)]
         #[unsafe(no_mangle)]
         unsafe extern "C-unwind" fn $name($($argument: $type),*) -> $result $body
 

@@ -76,8 +76,8 @@ impl ProgramKind {
         let mut buffer = [0; TABLE_BYTES];
         let count = read_le(header, 56, 2)? as usize;
         let table = read_at(file, read_le(header, 32, 8)?, &mut buffer);
-        let mut segments = table.get(..count * PHDR_BYTES)?.chunks_exact(PHDR_BYTES);
-        let loader = segments.find(|segment| read_le(segment, 0, 4) == Some(PT_INTERP));
+        let mut segments = table.get(..count * PHDR_BYTES)?.as_chunks::<PHDR_BYTES>().0.iter();
+        let loader = segments.find(|&segment| read_le(segment, 0, 4) == Some(PT_INTERP));
         let loader_offset = loader.and_then(|segment| read_le(segment, 8, 8));
         if let Some(offset) = loader_offset
             && let Ok(name) = CStr::from_bytes_until_nul(read_at(file, offset, &mut buffer))

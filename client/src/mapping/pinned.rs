@@ -49,7 +49,7 @@ impl PinnedPages {
     pub(crate) fn insert(&self, address: usize) {
         let Slot { entry, tag, bit } = self.locate(address);
         let add = |old: u64| Some(if old >> 32 == tag { old } else { tag << 32 } | bit);
-        let _ = entry.fetch_update(Release, Relaxed, add);
+        let _ = entry.try_update(Release, Relaxed, add);
     }
 
     pub(crate) fn clear(&self) {

@@ -68,9 +68,7 @@ fn churn(heap: &Heap, model: &Model, node: u32) {
             }
             8 => {
                 let target = pointer(heap.region().chunk(0).start());
-                match heap
-                    .bind(format!("name {}", sim::random(30)), Some(target).filter(|_| sim::random(4) > 0))
-                {
+                match heap.bind(format!("name {}", sim::random(30)), (sim::random(4) > 0).then_some(target)) {
                     Ok(()) | Err(Error::Exhausted { .. } | Error::Foreign { .. }) => {}
                     Err(error) => panic!("{error}"),
                 }
@@ -211,7 +209,7 @@ fn names_and_types_are_shared_between_processes() {
             second.bind((index / 2 * 2).to_string(), None).unwrap();
         }
         for (index, object) in objects.iter().enumerate() {
-            assert_eq!(second.lookup(index.to_string()), Ok(Some(*object).filter(|_| index % 2 == 1)));
+            assert_eq!(second.lookup(index.to_string()), Ok((index % 2 == 1).then_some(*object)));
         }
         assert_eq!(second.bind_new("1", objects[0]), Err(Error::Bound { name: "1".into() }));
         assert_eq!((first.lookup(""), first.bind([b'x'; 4097], None)), (Err(Error::Name), Err(Error::Name)));

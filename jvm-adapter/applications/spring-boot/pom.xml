@@ -12,7 +12,7 @@
 
   <!-- Maven would download Spring Boot's parent or bill of materials even to build only the agent. -->
   <properties>
-    <spring-boot.version>4.2.0</spring-boot.version>
+    <spring-boot.version>4.2.1</spring-boot.version>
   </properties>
 
   <dependencies>

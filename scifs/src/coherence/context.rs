@@ -63,7 +63,7 @@ pub(crate) struct Context<'a> {
     pub(super) combines_runs: bool,
 }
 
-type Loopback = SmallVec<[LocalMessage; 2]>;
+type Loopback = SmallVec<LocalMessage, 2>;
 
 /// A message from one role of this node to another.
 pub(crate) struct LocalMessage {

@@ -62,7 +62,7 @@ pub(crate) struct BusyEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct OpenUpdate {
     /// The diffs that the update combines, in order.
-    pub(super) diffs: SmallVec<[OrderedDiff; 1]>,
+    pub(super) diffs: SmallVec<OrderedDiff, 1>,
     /// The writer whose copy stays if all others are dropped.
     pub(super) keeper: MemberNo,
     /// The holders that have not acked the update.

@@ -12,7 +12,7 @@ use super::message::{Body, DiffBatch, DiffMessage, Message};
 use crate::peers::{Epoch, MemberNo};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Effects(SmallVec<[Effect; INLINE_EFFECTS]>);
+pub struct Effects(SmallVec<Effect, INLINE_EFFECTS>);
 
 /// Enough for most inputs to need no allocation.
 const INLINE_EFFECTS: usize = 4;
@@ -106,7 +106,7 @@ fn extend(run: &mut Message, next: &Message) -> bool {
 
 impl IntoIterator for Effects {
     type Item = Effect;
-    type IntoIter = smallvec::IntoIter<[Effect; INLINE_EFFECTS]>;
+    type IntoIter = smallvec::IntoIter<Effect, INLINE_EFFECTS>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()

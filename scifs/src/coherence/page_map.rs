@@ -20,14 +20,14 @@ pub(super) struct PageMap<T> {
     /// Contains no empty extent.
     extents: BTreeMap<ExtentId, Extent<T>>,
     /// The pages that may have become equal to a neighbour.
-    changed: SmallVec<[PageId; 2]>,
+    changed: SmallVec<PageId, 2>,
     pages: usize,
     records: usize,
 }
 
 /// The records of one extent. They are sorted and do not overlap.
 #[derive(Clone, Debug)]
-struct Extent<T>(SmallVec<[Record<T>; 1]>);
+struct Extent<T>(SmallVec<Record<T>, 1>);
 
 #[derive(Clone, Debug)]
 struct Record<T> {

@@ -4,14 +4,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
-    StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents,
+    PollNotifier, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, StatxMask, TimeOrNow, Whence,
+    WriteFlags, XattrFlags,
 };
 use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::fs::Access;
@@ -167,13 +167,15 @@ impl SciFs {
         req: &Request,
         entry: Entry,
         kind: NewInode,
-        mode: u32,
+        mode: Mode,
         owner: Owner,
         reply: Reply<ReplyEntry>,
     ) {
         let request = reply.request();
         self.change(req, reply, move |state, services| {
-            lookup::new_entry(state, request, entry.parent, &dir::create(services, entry, kind, mode, owner)?)
+            let parent = entry.parent;
+            let created = dir::create(services, entry, kind, mode.bits().into(), owner)?;
+            lookup::new_entry(state, request, parent, &created)
         });
     }
 }
@@ -279,21 +281,12 @@ impl Filesystem for SciFs {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         let reply = self.begin("setattr", req, reply);
         if self.is_own(req) {
             return own::setattr(&self.state, ino, reply);
@@ -322,7 +315,7 @@ impl Filesystem for SciFs {
         let chooses_time = [atime, mtime].iter().any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
         let setter = attr::Setter { uid: uid_of(req), chooses_time };
         let changes = move || AttrChanges {
-            mode: mode.map(|mode| mode & 0o7777),
+            mode: mode.map(|mode| mode.bits().into()),
             uid: uid.map(user_map::uid),
             gid: gid.map(user_map::gid),
             size,
@@ -356,14 +349,16 @@ impl Filesystem for SciFs {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        file_type: FileType,
+        mode: Mode,
+        _umask: Mode,
         rdev: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let reply = self.begin_naming("mknod", req, &[parent], reply);
-        match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
+        match dir::mknod_kind(file_type, rdev, self.state.new_file(None)) {
             Ok(kind) => self.create_inode(req, Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
         }
@@ -374,9 +369,10 @@ impl Filesystem for SciFs {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let reply = self.begin_naming("mkdir", req, &[parent], reply);
@@ -390,6 +386,7 @@ impl Filesystem for SciFs {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let kind = NewInode::SymLink { target: target.as_os_str().as_bytes().to_vec() };
@@ -397,7 +394,7 @@ impl Filesystem for SciFs {
             req,
             Entry::new(parent, name),
             kind,
-            0o777,
+            Mode::S_IRWXU | Mode::S_IRWXG | Mode::S_IRWXO,
             owner,
             self.begin_naming("symlink", req, &[parent], reply),
         );
@@ -483,18 +480,19 @@ impl Filesystem for SciFs {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let reply = self.begin_naming("create", req, &[parent], reply);
         let request = OpenRequest { flags, thread: req.pid() };
         let entry = Entry::new(parent, name);
         self.state.admit_change(req.pid(), reply, move |state, reply| {
-            open::create(state, entry, mode, request, owner, reply);
+            open::create(state, entry, mode.bits().into(), request, owner, reply);
         });
     }
 
@@ -613,7 +611,7 @@ impl Filesystem for SciFs {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("fallocate", req, reply);
@@ -628,11 +626,17 @@ impl Filesystem for SciFs {
         });
     }
 
-    fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        whence: Whence,
+        reply: ReplyLseek,
+    ) {
         self.state.with_handle(fh.0, self.begin("lseek", req, reply), |_, handle, reply| {
-            self.blocking(reply, move |services| {
-                sparse::seek(services, &handle, offset.cast_unsigned(), whence)
-            });
+            self.blocking(reply, move |services| sparse::seek(services, &handle, offset, whence));
         });
     }
 
@@ -651,8 +655,9 @@ impl Filesystem for SciFs {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("setxattr", req, reply);
@@ -691,14 +696,13 @@ impl Filesystem for SciFs {
         LockOwner(owner): LockOwner,
         start: u64,
         end: u64,
-        lock_type: i32,
-        pid: u32,
+        lock_type: LockType,
         reply: ReplyLock,
     ) {
         let reply = self.begin("getlk", req, reply);
-        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        let kind = lock::kind(lock_type);
         let request =
-            LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait: false, handle };
+            LockRequest { space: LockSpace::Posix, owner, pid: 0, start, end, kind, wait: false, handle };
         lock::test(&self.state, inode_of(ino), request, reply);
     }
 
@@ -710,13 +714,13 @@ impl Filesystem for SciFs {
         LockOwner(owner): LockOwner,
         start: u64,
         end: u64,
-        lock_type: i32,
+        lock_type: LockType,
         pid: u32,
         wait: bool,
         reply: ReplyEmpty,
     ) {
         let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
-        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        let kind = lock::kind(lock_type);
         let request = LockRequest { space: LockSpace::Posix, owner, pid, start, end, kind, wait, handle };
         lock::set(&self.state, inode_of(ino), request, reply);
     }
@@ -727,13 +731,13 @@ impl Filesystem for SciFs {
         ino: INodeNo,
         FileHandle(handle): FileHandle,
         _: LockOwner,
-        lock_type: i32,
+        lock_type: LockType,
         pid: u32,
         wait: bool,
         reply: ReplyEmpty,
     ) {
         let reply = self.begin(if wait { "setlkw" } else { "setlk" }, req, reply);
-        let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
+        let kind = lock::kind(lock_type);
         // The kernel derives its lock owner from the address of the `struct file`, which can be reused before
         // RELEASE arrives. Handles are never reused.
         let request = LockRequest {
@@ -756,13 +760,11 @@ impl Filesystem for SciFs {
         req: &Request,
         _: INodeNo,
         fh: FileHandle,
-        notifier: PollNotifier,
         _: PollEvents,
-        flags: PollFlags,
+        notifier: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         let reply = self.begin("poll", req, reply);
-        let notifier = flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY).then_some(notifier);
         let readable = PollEvents::POLLIN | PollEvents::POLLRDNORM;
         let of_watch = self.state.watches.poll(fh.0, notifier.clone());
         reply.finish().poll(match of_watch.or_else(|| messages::poll(&self.state, fh.0, notifier)) {
@@ -774,15 +776,7 @@ impl Filesystem for SciFs {
 
     // After ENOSYS, the kernel has a fallback for the next three. `fuser` would give the same answer, but would
     // not record the arrival, and the next lock conflict would then wait for it.
-    fn statx(
-        &self,
-        req: &Request,
-        _: INodeNo,
-        _: Option<FileHandle>,
-        _: u32,
-        _: StatxMask,
-        reply: ReplyStatx,
-    ) {
+    fn statx(&self, req: &Request, _: INodeNo, _: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         self.record_arrival(req);
         reply.error(fuser::Errno::ENOSYS);
     }
@@ -791,11 +785,12 @@ impl Filesystem for SciFs {
         &self,
         req: &Request,
         _: INodeNo,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         self.record_arrival(req);
@@ -813,7 +808,7 @@ impl Filesystem for SciFs {
         _: u64,
         _: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         self.record_arrival(req);
         reply.error(fuser::Errno::ENOSYS);

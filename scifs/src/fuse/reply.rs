@@ -118,7 +118,7 @@ pub(super) struct Reply<R> {
     raw: R,
     token: Option<FencingToken>,
     permit: Option<Permit>,
-    counted: SmallVec<[CountedRequest; 2]>,
+    counted: SmallVec<CountedRequest, 2>,
     listeners: Listeners,
 }
 
@@ -256,7 +256,7 @@ impl_send_value!(ReplyEmpty, (), |reply, ()| reply.ok());
 impl_send_value!(ReplyDirectory, (), |reply, ()| reply.ok());
 impl_send_value!(ReplyData, Vec<u8>, |reply, data| reply.data(&data));
 impl_send_value!(ReplyWrite, usize, |reply, bytes| reply.written(bytes as u32));
-impl_send_value!(ReplyLseek, u64, |reply, offset| reply.offset(offset.cast_signed()));
+impl_send_value!(ReplyLseek, u64, |reply, offset| reply.offset(offset));
 impl_send_value!(ReplyIoctl, u32, |reply, result| reply.ioctl(result.try_into().unwrap_or(i32::MAX), &[]));
 impl_send_value!(ReplyAttr, FileAttr, |reply, attr| reply.attr(&TTL, &attr));
 impl_send_value!(ReplyEntry, FileAttr, |reply, attr| reply.entry(&TTL, &attr, GENERATION));

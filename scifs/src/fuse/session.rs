@@ -32,9 +32,12 @@ pub fn negotiate(config: &mut KernelConfig) -> io::Result<()> {
     let rejected = |parameter| io::Error::other(format!("unsupported value for {parameter}"));
     // `add_capabilities` enables nothing if any flag is unsupported.
     config.add_capabilities(CAPABILITIES & config.capabilities()).map_err(|_| rejected("flags"))?;
+    // With ASYNC_DIO, the parts of one large write could arrive out of order, and a short write would fail
+    // with EIO. SETXATTR_EXT serves only ACLs, which SciFS does not have.
+    config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
     config.set_max_write(TRANSFER_BYTES_MAX).map_err(|_| rejected("max_write"))?;
     // Disable kernel readahead, which would take pages away from their writers. This also keeps page faults
-    // synchronous, although `fuser` always enables ASYNC_READ. `fuser` rejects 0, but the kernel rounds down
+    // synchronous, although `fuser` enables ASYNC_READ. `fuser` rejects 0, but the kernel rounds down
     // to whole pages. The call fails only if readahead is already disabled.
     let _ = config.set_max_readahead(1);
     // Writeback shares the background queue with the READs of MADV_WILLNEED, which may wait for writeback on

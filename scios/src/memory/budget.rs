@@ -159,7 +159,7 @@ impl Budget {
             Priority::Mandatory => u64::MAX,
         };
         let add = |resident: u64| resident.checked_add(frames).filter(|total| *total <= limit);
-        self.resident.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
+        self.resident.try_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
     }
 
     fn metadata_frames(&self) -> u64 {

@@ -105,8 +105,11 @@ pub enum DecodeError {
     #[error("expected message kind {expected}, got {got}")]
     Kind { expected: u16, got: u16 },
     #[error("malformed message: {0}")]
-    Malformed(postcard::Error),
+    Malformed(PostcardError),
 }
+
+/// The reason why postcard could not decode a slice.
+pub type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
 
 /// A field that is too long to encode.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]

@@ -76,7 +76,7 @@ pub(crate) struct Lifeline(OwnedFd);
 impl Client {
     fn ask(&self, request: &Request) -> io::Result<OwnedFd> {
         let (own, other) = socket_pair()?;
-        send(&self.0, &postcard::to_stdvec(request).map_err(io::Error::other)?, other.as_fd())?;
+        send(&self.0, &postcard::to_vec(request).map_err(io::Error::other)?, other.as_fd())?;
         Ok(own)
     }
 

@@ -34,7 +34,7 @@ pub(crate) struct Elf {
 pub(crate) fn protection_of(segment: &Segment) -> i32 {
     [(elf::PF_R, libc::PROT_READ), (elf::PF_W, libc::PROT_WRITE), (elf::PF_X, libc::PROT_EXEC)]
         .into_iter()
-        .filter(|(flag, _)| segment.p_flags(LittleEndian) & flag != 0)
+        .filter(|(flag, _)| segment.p_flags(LittleEndian).contains(*flag))
         .fold(0, |all, (_, protection)| all | protection)
 }
 
@@ -75,7 +75,7 @@ impl Elf {
         self.segments(elf::PT_LOAD).next().map_or(libc::PROT_READ, protection_of)
     }
 
-    pub(crate) fn segments(&self, kind: u32) -> impl Iterator<Item = &Segment> {
+    pub(crate) fn segments(&self, kind: elf::ProgramType) -> impl Iterator<Item = &Segment> {
         self.parse().elf_program_headers().iter().filter(move |segment| segment.p_type(LittleEndian) == kind)
     }
 
@@ -92,7 +92,7 @@ impl Elf {
     }
 
     pub(crate) fn imports(&self) -> Vec<Import<'_>> {
-        self.parse().imports().unwrap_or_default()
+        self.parse().imports().into_iter().flatten().flatten().collect()
     }
 
     /// Without section headers, a file appears to have no symbols.

@@ -148,7 +148,7 @@ pub(crate) struct Sender(scifs_channel::Sender<Socket>);
 
 impl Sender {
     pub(crate) fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
-        self.0.send(&postcard::to_stdvec(message).map_err(io::Error::other)?)
+        self.0.send(&postcard::to_vec(message).map_err(io::Error::other)?)
     }
 
     /// Ends the connection in both directions.

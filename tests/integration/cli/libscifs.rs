@@ -217,7 +217,9 @@ fn node_queries_use_the_selected_mount() {
 fn header_compiles_without_warnings_as_c_and_cxx() {
     let sandbox = Sandbox::new("lib-header");
     let include = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bindings/c/include");
-    for (compiler, standard, suffix) in [("gcc", "c99", "c"), ("gcc", "c17", "c"), ("g++", "c++17", "cc")] {
+    for (compiler, standard, suffix) in
+        [("gcc", "c99", "c"), ("gcc", "c23", "c"), ("g++", "c++17", "cc"), ("g++", "c++23", "cc")]
+    {
         let source = sandbox.path(&format!("header.{suffix}"));
         std::fs::write(&source, "#include <scifs.h>\n#include <scifs.h>\nint main(void) { return 0; }\n")
             .unwrap();

@@ -38,7 +38,7 @@ fn compile_loader(sandbox: &Sandbox) -> String {
     let program = sandbox.path("loading");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/loading.cpp");
     let mut compile = Command::new("g++");
-    compile.args(["-Wall", "-Wextra", "-Werror", "-std=c++17", "-o", &program, source]);
+    compile.args(["-Wall", "-Wextra", "-Werror", "-std=c++23", "-o", &program, source]);
     assert_success(&compile.output().unwrap(), "g++");
     program
 }

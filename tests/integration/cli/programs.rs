@@ -36,7 +36,7 @@ pub(crate) fn compile_program(sandbox: &Sandbox, name: &str, library: &str) -> S
     let program = sandbox.path(name);
     let source = format!("{}/cli/{name}.c", env!("CARGO_MANIFEST_DIR"));
     let mut compile = Command::new("gcc");
-    compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", "-o", &program, &source, library]);
+    compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu23", "-o", &program, &source, library]);
     assert_success(&compile.output().unwrap(), "gcc");
     program
 }
@@ -58,8 +58,8 @@ pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
         compile.arg("-DWITH_LIBSCIFS").arg("-I").arg(workspace().join("bindings/c/include"));
     }
     match kind {
-        Linkage::Archive => compile.args(["-std=c++17", "-x", "c++", source, "-x", "none"]),
-        _ => compile.args(["-std=gnu99", source]),
+        Linkage::Archive => compile.args(["-std=c++23", "-x", "c++", source, "-x", "none"]),
+        _ => compile.args(["-std=gnu23", source]),
     };
     match kind {
         Linkage::Shared => {

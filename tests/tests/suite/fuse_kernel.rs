@@ -10,8 +10,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, Generation, INodeNo, IoctlFlags, KernelConfig,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, Request,
-    RequestId,
+    LockOwner, LockType, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    Request, RequestId,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use scifs::fuse::{KernelMountOptions, Session, negotiate};
@@ -106,7 +106,7 @@ impl Filesystem for TestFs {
         _: INodeNo,
         _: FileHandle,
         _: LockOwner,
-        _lock_type: i32,
+        _: LockType,
         _pid: u32,
         _wait: bool,
         reply: ReplyEmpty,

@@ -54,8 +54,6 @@ pub(crate) enum Capability {
     Soak,
     /// Build and run the JVM adapter
     Java,
-    /// Build and test the Python package
-    Python,
     /// Compare the Python package with Redis
     Redis,
     /// Build MPI programs and start jobs with mpirun
@@ -133,7 +131,6 @@ impl Capability {
                 &[CC, LIBC, UNSHARE, XZ, ZSTD, Need(Program("git"), "git"), Need(Postgres, "postgresql")]
             }
             Self::Java => &[JDK, Need(Program("mvn"), "maven")],
-            Self::Python => &[PYTHON, Need(PythonModule("ensurepip"), "python3-venv")],
             // This program is the server too, and unlike redis-server its package starts no service.
             Self::Redis => &[Need(Program("redis-check-rdb"), "redis-tools")],
             Self::Mpi => &[

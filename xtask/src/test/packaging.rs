@@ -35,7 +35,9 @@ pub(super) fn package(runner: &Runner) -> Result<(), Error> {
             runner.check(crate::command(&["package", "--profile=release", "--out"]).arg(out.path()))?
         }
     }
-    runner.count(mounts::with_timeout(&paths::workspace().join("tests/package.sh")).arg(out.path()))
+    let venv = Venv::ensure()?;
+    let mut script = mounts::with_timeout(&paths::workspace().join("tests/package.sh"));
+    runner.count(script.arg(out.path()).arg(venv.base_interpreter()?).arg(venv.download()?))
 }
 
 pub(super) fn chart(runner: &Runner) -> Result<(), Error> {

@@ -85,13 +85,14 @@ pub(super) fn whiteboard(runner: &Runner) -> Result<(), Error> {
 /// An ordinary user installs the wheel, and uses it alone and under Ray and Dask.
 pub(super) fn wheel(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Namespaces, Capability::Languages])?;
-    let dependencies = Venv::ensure()?.download()?;
+    let venv = Venv::ensure()?;
+    let (python, dependencies) = (venv.base_interpreter()?, venv.download()?);
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let wheel = crate::wheel::build("dev", &paths::debug(), "This wheel is only for tests.", out.path())?;
     let script = paths::workspace().join("tests/wheel/run.sh");
     let command = |options: &[&str]| {
         let mut command = with_timeout(&script);
-        command.args([&wheel, &dependencies]).args(options);
+        command.args([&python, &wheel, &dependencies]).args(options);
         command
     };
     runner.count_each(Framework::Pytest, command(&[]), |test| Ok(command(&["-k", function_of(test)])))

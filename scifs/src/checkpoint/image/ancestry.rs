@@ -224,5 +224,5 @@ fn hash_inode(hasher: &mut XxHash3_64, catalog: &Catalog, position: usize) {
 }
 
 fn hash(hasher: &mut XxHash3_64, value: &impl Serialize) {
-    hasher.write(&postcard::to_stdvec(value).expect("the catalog was decoded within the same limits"));
+    hasher.write(&postcard::to_vec(value).expect("the catalog was decoded within the same limits"));
 }

@@ -1,6 +1,9 @@
 //! The encodings of an image's header and catalog.
 
+use std::convert::Infallible;
+
 use scios::limits::PAGE_BYTES;
+use scios::rpc::codec::PostcardError;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
@@ -89,15 +92,15 @@ pub struct Catalog {
 impl Catalog {
     /// Encodes the catalog. The reservations come last and are omitted if there are none, so that images
     /// without them need no other format version.
-    pub(super) fn encode(&self) -> postcard::Result<Vec<u8>> {
-        let mut bytes = postcard::to_stdvec(self)?;
+    pub(super) fn encode(&self) -> Result<Vec<u8>, postcard::SerializerError<Infallible, Infallible>> {
+        let mut bytes = postcard::to_vec(self)?;
         if !self.reserved.is_empty() {
-            bytes.extend(postcard::to_stdvec(&self.reserved)?);
+            bytes.extend(postcard::to_vec(&self.reserved)?);
         }
         Ok(bytes)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, PostcardError> {
         let (mut catalog, rest) = postcard::take_from_bytes::<Self>(bytes)?;
         if !rest.is_empty() {
             catalog.reserved = postcard::from_bytes(rest)?;

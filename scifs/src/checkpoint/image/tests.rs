@@ -403,5 +403,5 @@ fn the_format_is_stable() {
         ExportedBody::SymLink(b"t".into()),
         ExportedBody::Special,
     ];
-    assert_eq!(postcard::to_stdvec(&bodies).unwrap(), [1, 1, 1, b'd', 2, 2, 1, b't', 3]);
+    assert_eq!(postcard::to_vec(&bodies).unwrap(), [1, 1, 1, b'd', 2, 2, 1, b't', 3]);
 }

@@ -38,7 +38,7 @@ pub(crate) struct LocalPage {
     /// End of the hold time. Competing requests are delayed until then, so that the holder makes progress.
     pub(crate) hold_until: Nanos,
     /// Sorted by mapper.
-    pub(crate) mappers: SmallVec<[(MapperId, Mode); 2]>,
+    pub(crate) mappers: SmallVec<(MapperId, Mode), 2>,
     pub(super) busy: Option<Box<BusyPage>>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) enum Keep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct BusyPage {
     /// Local requests in FIFO order.
-    pub(super) waiters: SmallVec<[Waiter; 1]>,
+    pub(super) waiters: SmallVec<Waiter, 1>,
     /// The pending forwarded request. There is at most one, because the home serializes transactions.
     pub(super) forward: Option<PendingForward>,
     /// The forwarded request is waiting for `Input::Flushed`.
@@ -72,7 +72,7 @@ pub(super) struct BusyPage {
     /// Another node's diff, in place of a forwarded request.
     pub(super) update: Option<PendingUpdate>,
     /// Mappers with an outstanding `Revoke` or `Downgrade`.
-    pub(super) revoking: SmallVec<[MapperId; 4]>,
+    pub(super) revoking: SmallVec<MapperId, 4>,
     /// A grant has arrived but the first waiter has not used it yet. Forwarded requests wait until it has.
     pub(super) is_grant_unused: bool,
     /// A `SetTimer` is outstanding.
@@ -137,7 +137,7 @@ pub(super) struct Conflict {
     pub(super) revocation: Revocation,
 }
 
-pub(super) type Conflicts = SmallVec<[Conflict; 2]>;
+pub(super) type Conflicts = SmallVec<Conflict, 2>;
 
 /// A request to the page's home.
 pub(super) struct PageRequest {

@@ -39,7 +39,7 @@ pub(crate) struct Holder {
     /// The number of retained copies in each extent that has any.
     retained_counts: BTreeMap<ExtentId, u32>,
     /// This node's diffs that their homes have not acked, oldest first for each page.
-    diffs: BTreeMap<PageId, SmallVec<[UnackedDiff; 1]>>,
+    diffs: BTreeMap<PageId, SmallVec<UnackedDiff, 1>>,
     /// This node's diffs that were acked after its copy had become a backup. They last as long as the backup.
     diff_log: DiffLog,
 }

@@ -64,7 +64,7 @@ impl HomeHandler<'_> {
         is_early: bool,
     ) -> Option<Transaction> {
         let env = cx.env;
-        let mut writers = SmallVec::from([writer]);
+        let mut writers = SmallVec::<_, 1>::from([writer]);
         while let Some(next) = absorb_queued_diff(env, self.entry(page), &mut diff) {
             writers.push(next);
         }

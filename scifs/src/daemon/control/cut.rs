@@ -62,7 +62,7 @@ fn send_cut(to: &mut impl Write, cut: Cut, mut stream: Box<dyn PageStream>) -> i
 }
 
 fn send_catalog(to: &mut impl Write, cut: Cut) -> io::Result<()> {
-    let catalog = postcard::to_stdvec(&cut).map_err(io::Error::other)?;
+    let catalog = postcard::to_vec(&cut).map_err(io::Error::other)?;
     Response::Cut(CutEvent::Catalog { bytes: catalog.len() as u64 }).write_to(&mut *to)?;
     to.write_all(&catalog)?;
     to.flush()

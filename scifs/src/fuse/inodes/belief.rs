@@ -3,7 +3,7 @@
 //! An argument named `current` has the values of the local replica. They must be read under the same lock as
 //! the one that guards the state machine, so that the kernel never gets older values after newer ones.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::bounds::{Bounds, Mark, Values};
 use super::request::Request;
@@ -111,7 +111,7 @@ pub struct Belief {
     /// Covers every reply from which the kernel may create the inode again after it has evicted it.
     looked_up: Bounds,
     /// Every owner that the kernel may have had since its last forced reply.
-    owners: SmallVec<[u32; 2]>,
+    owners: SmallVec<u32, 2>,
     /// Rises whenever the size may fall, which voids what the running calls are about to prove.
     epoch: u64,
     handles: u32,
@@ -142,7 +142,7 @@ impl Belief {
         Self {
             bounds: Bounds::exactly(values),
             looked_up: Bounds::exactly(values),
-            owners: smallvec![values.permissions.uid],
+            owners: SmallVec::from([values.permissions.uid]),
             epoch: 0,
             handles: 0,
             writable_handles: 0,
@@ -257,7 +257,7 @@ impl Belief {
     /// Records that the inode's lock has been free since [`Self::new_owner`] returned this user.
     pub fn forget_owners_before(&mut self, uid: u32) {
         if self.new_owner() == Some(uid) {
-            self.owners = smallvec![uid];
+            self.owners = SmallVec::from([uid]);
         }
     }
 

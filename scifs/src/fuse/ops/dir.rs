@@ -4,8 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use fuser::{FileAttr, INodeNo, Owner, RenameFlags, ReplyDirectory, ReplyEmpty};
-use rustix::fs::FileType;
+use fuser::{FileAttr, FileType, INodeNo, Owner, RenameFlags, ReplyDirectory, ReplyEmpty};
 use rustix::io::Errno;
 use scifs_abi::CONTROL_NAME;
 
@@ -65,18 +64,17 @@ pub(crate) fn create(
     Ok(services.metadata.commit_inode(&command)?.0)
 }
 
-/// Decodes the file type in the `mode` of mknod(2).
-pub(crate) fn mknod_kind(mode: u32, device: u32, file: NewInode) -> Result<NewInode, Errno> {
+/// Returns the inode that mknod(2) creates for a file type.
+pub(crate) fn mknod_kind(file_type: FileType, device: u32, file: NewInode) -> Result<NewInode, Errno> {
     let special = |kind| Ok(NewInode::Special { kind, device });
-    // The VFS has already replaced a type of 0 with S_IFREG.
-    match FileType::from_raw_mode(mode) {
+    match file_type {
         FileType::RegularFile => Ok(file),
-        FileType::Fifo => special(Special::Fifo),
+        FileType::NamedPipe => special(Special::Fifo),
         FileType::Socket => special(Special::Socket),
-        FileType::CharacterDevice => special(Special::CharDevice),
+        FileType::CharDevice => special(Special::CharDevice),
         FileType::BlockDevice => special(Special::BlockDevice),
         FileType::Directory => Err(Errno::PERM),
-        FileType::Symlink | FileType::Unknown => Err(Errno::INVAL),
+        FileType::Symlink => Err(Errno::INVAL),
     }
 }
 

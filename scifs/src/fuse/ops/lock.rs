@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{ReplyEmpty, ReplyLock};
-use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
+use fuser::{LockType, ReplyEmpty, ReplyLock};
 use rustix::io::Errno;
 
 use super::{control, lazy};
@@ -12,13 +11,12 @@ use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::sync::locks::{Kind, LockRequest, Locks};
 
-/// Decodes an `l_type`. `None` means unlock.
-pub(crate) fn kind(lock_type: i32) -> Result<Option<Kind>, Errno> {
+/// Returns the kind of lock that a request asks for. `None` means unlock.
+pub(crate) fn kind(lock_type: LockType) -> Option<Kind> {
     match lock_type {
-        F_RDLCK => Ok(Some(Kind::Read)),
-        F_WRLCK => Ok(Some(Kind::Write)),
-        F_UNLCK => Ok(None),
-        _ => Err(Errno::INVAL),
+        LockType::Read => Some(Kind::Read),
+        LockType::Write => Some(Kind::Write),
+        LockType::Unlock => None,
     }
 }
 
@@ -148,9 +146,9 @@ fn report_conflict(state: &MountState, inode: Inode, request: LockRequest, reply
     };
     locks.test(inode, &request, reply.id(), move |result| match result {
         _ if reply.is_fenced() => reply.error(Errno::IO),
-        Ok(None) => reply.finish().locked(request.start, request.end, F_UNLCK, request.pid),
+        Ok(None) => reply.finish().locked(request.start, request.end, LockType::Unlock, request.pid),
         Ok(Some(conflict)) => {
-            let lock_type = if conflict.kind == Kind::Read { F_RDLCK } else { F_WRLCK };
+            let lock_type = if conflict.kind == Kind::Read { LockType::Read } else { LockType::Write };
             reply.finish().locked(conflict.range.start, conflict.range.end, lock_type, conflict.pid);
         }
         Err(errno) => reply.error(errno),

@@ -3,8 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use fuser::ReplyEmpty;
-use nix::libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE, SEEK_DATA, SEEK_HOLE};
+use fuser::{FallocateFlags, ReplyEmpty, Whence};
 use rustix::io::Errno;
 
 use crate::fuse::convert::PAGE;
@@ -22,13 +21,15 @@ use crate::services::errno::{namespace_errno, pager_errno, replication_errno};
 /// Holes below 2 MiB are zeroed page by page. Larger ones change the layout, which frees their memory.
 const ZEROED_PAGES_MAX: u64 = 511;
 
+const KEEP_SIZE: FallocateFlags = FallocateFlags::FALLOC_FL_KEEP_SIZE;
+
 pub(crate) fn fallocate(
     state: &Arc<MountState>,
     services: Arc<Services>,
     handle: Arc<Handle>,
     offset: u64,
     bytes: u64,
-    mode: i32,
+    mode: FallocateFlags,
     reply: Reply<ReplyEmpty>,
 ) {
     let Some(end) = offset.checked_add(bytes).filter(|end| *end <= FILE_BYTES_MAX) else {
@@ -41,10 +42,10 @@ pub(crate) fn fallocate(
         let result = apply_mode(&services, &handle, offset..end, mode, &mut reached);
         // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
         let size = if result.is_ok() { end } else { reached };
-        if mode & !FALLOC_FL_KEEP_SIZE != 0 {
+        if !mode.difference(KEEP_SIZE).is_empty() {
             drop_edges(state, &handle, offset..end);
         }
-        if size == 0 || mode & FALLOC_FL_KEEP_SIZE != 0 {
+        if size == 0 || mode.contains(KEEP_SIZE) {
             return reply.send(result);
         }
         let inodes = Arc::clone(&state.inodes);
@@ -81,16 +82,16 @@ fn apply_mode(
     services: &Services,
     handle: &Handle,
     range: Range<u64>,
-    mode: i32,
+    mode: FallocateFlags,
     reached: &mut u64,
 ) -> Result<(), Errno> {
     let zero =
         || zero(services, handle, range.start, range.end.min(services.metadata.attr(handle.inode)?.size));
-    match mode & !FALLOC_FL_KEEP_SIZE {
-        0 => {}
+    match mode.difference(KEEP_SIZE) {
+        operation if operation.is_empty() => {}
         // PUNCH_HOLE is valid only together with KEEP_SIZE.
-        FALLOC_FL_PUNCH_HOLE if mode != FALLOC_FL_PUNCH_HOLE => return zero(),
-        FALLOC_FL_ZERO_RANGE => zero()?,
+        FallocateFlags::FALLOC_FL_PUNCH_HOLE if mode.contains(KEEP_SIZE) => return zero(),
+        FallocateFlags::FALLOC_FL_ZERO_RANGE => zero()?,
         _ => return Err(Errno::OPNOTSUPP),
     }
     allocate(services, handle, range, reached)?;
@@ -162,7 +163,7 @@ fn write_zeros(services: &Services, handle: &Handle, from: u64, to: u64) -> Resu
     block_on(|done| services.pager.io().zero_past_eof(&handle.file, from, (to - from) as usize, done))
 }
 
-pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
+pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: Whence) -> Result<u64, Errno> {
     let size = services.metadata.attr(handle.inode)?.size;
     if offset >= size {
         return Err(Errno::NXIO);
@@ -173,17 +174,16 @@ pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i3
     // The result is never before the starting offset.
     let position = |page: u64| offset.max(page * PAGE);
     match whence {
-        SEEK_DATA => {
+        Whence::Data => {
             match services.pager.queries().next_data(&handle.file, page, last).map_err(pager_errno)? {
                 Some(page) => Ok(position(u64::from(page))),
                 None => Err(Errno::NXIO),
             }
         }
         // Every file has an implicit hole at EOF.
-        SEEK_HOLE => {
+        Whence::Hole => {
             let hole = services.pager.queries().next_hole(&handle.file, page, last).map_err(pager_errno)?;
             Ok(position(hole).min(size))
         }
-        _ => Err(Errno::INVAL),
     }
 }

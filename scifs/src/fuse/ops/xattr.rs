@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuser::ReplyEmpty;
-use nix::libc::{XATTR_CREATE, XATTR_REPLACE};
+use fuser::{ReplyEmpty, XattrFlags};
 use rustix::io::Errno;
 use serde_json::{Value, json};
 
@@ -126,7 +125,7 @@ pub(crate) fn set(
     inode: Inode,
     name: Vec<u8>,
     value: Vec<u8>,
-    flags: i32,
+    flags: XattrFlags,
     reply: Reply<ReplyEmpty>,
 ) {
     let consistency = if name == CONSISTENCY { Consistency::from_name(&value) } else { None };
@@ -137,9 +136,9 @@ pub(crate) fn set(
         return reply.error(Errno::INVAL);
     }
     let mode = match flags {
-        0 => XattrMode::Either,
-        XATTR_CREATE => XattrMode::Create,
-        XATTR_REPLACE => XattrMode::Replace,
+        _ if flags.is_empty() => XattrMode::Either,
+        XattrFlags::XATTR_CREATE => XattrMode::Create,
+        XattrFlags::XATTR_REPLACE => XattrMode::Replace,
         _ => return reply.error(Errno::INVAL),
     };
     let affects_replication = matches!(&name[..], XATTR_REPLICAS | XATTR_ROLLBACK);

@@ -75,7 +75,7 @@ impl CacheRevoker {
     fn try_acquire_permit(&self) -> Option<Permit<'_>> {
         let decrement = |permits: usize| permits.checked_sub(1);
         self.permits
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, decrement)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, decrement)
             .ok()
             .map(|_| Permit(&self.permits))
     }
@@ -111,7 +111,7 @@ impl CacheRevoker {
         loop {
             // Leave stale pages to the truncating thread. The kernel may be blocked reading their successors.
             let is_current = |page: &PageId| file.is_none_or(|file| file.is_current(*page));
-            for part in coalesce(run.iter().filter(is_current).collect::<SmallVec<[_; 2]>>()) {
+            for part in coalesce(run.iter().filter(is_current).collect::<SmallVec<_, 2>>()) {
                 self.invalidate(part, file);
             }
             if self

@@ -225,7 +225,7 @@ impl Dispatcher {
 
     fn invalidate(
         self: &Arc<Self>,
-        pages: SmallVec<[PageId; 2]>,
+        pages: SmallVec<PageId, 2>,
         mut file_hint: Option<Arc<File>>,
         deferred: &mut DeferredActions,
     ) {

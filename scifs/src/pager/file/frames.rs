@@ -12,7 +12,7 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use scios::limits::PAGE_BYTES;
 use scios::memory::{Memory, MemoryError, RegionSlice, SegmentMemory};
-use scios::sync::RwLockReadGuard;
+use scios::sync::RecursiveReadGuard;
 use smallvec::SmallVec;
 
 use super::generations::{GenerationMap, Generations};
@@ -25,7 +25,7 @@ use crate::failpoint::{self, Step};
 use crate::namespace::Layout;
 
 /// A scatter list of frames. It usually has one entry.
-pub(crate) type FrameList = SmallVec<[RegionSlice; 1]>;
+pub(crate) type FrameList = SmallVec<RegionSlice, 1>;
 
 pub struct FileFrames {
     memory: SegmentMemory,
@@ -91,7 +91,7 @@ impl FileFrames {
         run(1 + (1..pages).take_while(is_current).count() as u32);
     }
 
-    fn lock_if_current(&self, page: PageId) -> Option<RwLockReadGuard<'_, GenerationMap>> {
+    fn lock_if_current(&self, page: PageId) -> Option<RecursiveReadGuard<'_, GenerationMap>> {
         self.generations.lock_if_current(page, || {
             // Processes may still map the frame as the older page.
             if self.memory.is_resident(page.index.into())

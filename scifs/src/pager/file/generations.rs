@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use scios::memory::{Memory, MetadataCharge};
-use scios::sync::{RwLock, RwLockReadGuard};
+use scios::sync::{RecursiveReadGuard, RecursiveRwLock};
 
 use super::run::Run;
 use super::segment::{generation_of, page_range, segment};
@@ -27,7 +27,7 @@ pub struct Generations {
     inode: u64,
     /// Read-locked during each frame access, so that data of a stale page never reaches the frame of its
     /// successor.
-    map: RwLock<GenerationMap>,
+    map: RecursiveRwLock<GenerationMap>,
     /// The generation shared by all pages, or `MIXED`. Most files are never truncated, so this spares the hot
     /// path the lock.
     uniform: AtomicU32,
@@ -60,7 +60,7 @@ impl Generations {
     pub(super) fn new(inode: u64, memory: &Memory) -> Self {
         Self {
             inode,
-            map: RwLock::default(),
+            map: RecursiveRwLock::default(),
             uniform: AtomicU32::new(0),
             charge: memory.charge_metadata(FILE_HEAP_BYTES),
         }
@@ -157,7 +157,7 @@ impl Generations {
     }
 
     /// Keeps the generations from changing while the guard exists.
-    pub(super) fn lock(&self) -> RwLockReadGuard<'_, GenerationMap> {
+    pub(super) fn lock(&self) -> RecursiveReadGuard<'_, GenerationMap> {
         // Another reader may be mapping a frame into a process that is in turn waiting for this thread.
         // Queuing behind a writer would deadlock, hence the recursive lock.
         self.map.read_recursive()
@@ -169,7 +169,7 @@ impl Generations {
         &self,
         page: PageId,
         discard_frame: impl FnOnce(),
-    ) -> Option<RwLockReadGuard<'_, GenerationMap>> {
+    ) -> Option<RecursiveReadGuard<'_, GenerationMap>> {
         let generation = generation_of(page);
         let map = self.lock();
         let current = map.generation(page.index);

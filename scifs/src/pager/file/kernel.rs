@@ -68,7 +68,7 @@ impl KernelState {
     pub fn end_writing(&self) {
         // An unbalanced close is a bug in the caller, but must not wrap the counter.
         let decrement = |writers: u32| writers.checked_sub(1);
-        if self.writers.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_err() {
+        if self.writers.try_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_err() {
             tracing::error!("writer count underflow");
         }
     }

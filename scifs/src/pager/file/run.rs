@@ -68,7 +68,7 @@ fn are_adjacent(a: &PageId, b: &PageId) -> bool {
 }
 
 /// Sorts pages and merges them into runs.
-pub(crate) fn coalesce(mut pages: impl AsMut<[PageId]>) -> SmallVec<[Run; 1]> {
+pub(crate) fn coalesce(mut pages: impl AsMut<[PageId]>) -> SmallVec<Run, 1> {
     let pages = pages.as_mut();
     pages.sort_unstable();
     pages.chunk_by(are_adjacent).filter_map(Run::from_slice).collect()

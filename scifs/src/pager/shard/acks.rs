@@ -44,7 +44,7 @@ impl IncomingAcks {
 #[derive(Default)]
 pub(super) struct OutgoingAcks {
     /// Acks that the fabric may not have sent yet. Later messages about their pages must not overtake them.
-    delayed: SmallVec<[DelayedAck; DELAYED_ACKS_MAX]>,
+    delayed: SmallVec<DelayedAck, DELAYED_ACKS_MAX>,
     /// Pages whose next ack must be sent immediately.
     urgent: FxHashSet<PageId>,
 }

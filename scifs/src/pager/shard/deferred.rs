@@ -43,7 +43,7 @@ pub(crate) struct DeferredActions {
     /// Faults that must wait for a write permit.
     pub(crate) gated_faults: Vec<CacheFault>,
     /// Pages to invalidate in the page cache. Each is already claimed in its shard.
-    pub(crate) invalidations: SmallVec<[PageId; 2]>,
+    pub(crate) invalidations: SmallVec<PageId, 2>,
     /// Usually the file of the last invalidation, which saves a table lookup.
     pub(crate) file_hint: Option<Arc<File>>,
     pub(crate) process_revocations: Vec<ProcessRevocation>,

@@ -66,7 +66,7 @@ impl ShardContext<'_> {
             self.perform(only);
             return;
         }
-        let mut postponed = SmallVec::<[(MemberNo, Message); 2]>::new();
+        let mut postponed = SmallVec::<(MemberNo, Message), 2>::new();
         for effect in effects.drain() {
             match effect {
                 Effect::Send { to, message } if !message.body.carries_pages() => {

@@ -134,7 +134,7 @@ fn receiver_rejects_bounded_fields_over_the_limit() {
 fn claimed_length_beyond_the_input_is_rejected_without_allocating_it() {
     // Reserving this many items would abort the process.
     let bytes = written(|w| w.serialize(&(1u64 << 60, [1u8, 2, 3])));
-    let truncated = || DecodeError::Malformed(postcard::Error::DeserializeUnexpectedEnd);
+    let truncated = || DecodeError::Malformed(postcard::from_bytes::<u8>(&[]).unwrap_err());
     assert_eq!(Reader::new(&bytes).deserialize::<Name>(), Err(truncated()));
     assert_eq!(Reader::new(&bytes).deserialize::<List<{ usize::MAX }>>(), Err(truncated()));
     assert!(matches!(Reader::new(&bytes).deserialize::<List<2>>(), Err(DecodeError::TooLong { max: 2, .. })));

@@ -75,7 +75,7 @@ impl Writer {
 
     /// Appends a value in postcard format. [`Writer::finish`] reports a field that exceeds its limit.
     pub fn serialize<T: serde::Serialize + ?Sized>(&mut self, value: &T) {
-        if postcard::to_io(value, &mut self.bytes).is_err() {
+        if postcard::to_extend(value, &mut self.bytes).is_err() {
             let unsupported = EncodeError { what: "unserializable value", length: self.len(), max: 0 };
             self.first_error.get_or_insert(take_exceeded_limit().unwrap_or(unsupported));
         }

@@ -15,12 +15,12 @@ impl Trace {
 
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
-        let mut chunks = bytes.chunks_exact(8);
-        for chunk in chunks.by_ref() {
-            self.word(u64::from_le_bytes(chunk.try_into().unwrap_or_default()));
+        let (chunks, remainder) = bytes.as_chunks();
+        for chunk in chunks {
+            self.word(u64::from_le_bytes(*chunk));
         }
         let mut tail = [0; 8];
-        for (to, from) in tail.iter_mut().zip(chunks.remainder()) {
+        for (to, from) in tail.iter_mut().zip(remainder) {
             *to = *from;
         }
         self.word(u64::from_le_bytes(tail));

@@ -31,8 +31,7 @@ impl BulkMeter {
     pub(super) fn on_sweep(&self) {
         self.bytes.store(0, Ordering::Relaxed);
         // Fails if the lane is idle already.
-        let _ =
-            self.busy_sweeps_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+        let _ = self.busy_sweeps_left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -126,7 +126,7 @@ impl<'a> Loads<'a> {
                 accepts(load_of(units)).then(|| pack(epoch, units.saturating_add(claim.units)))
             };
             let cell = self.cell(claim.rank, epoch);
-            if cell.is_none_or(|cell| cell.fetch_update(Relaxed, Relaxed, add).is_err()) {
+            if cell.is_none_or(|cell| cell.try_update(Relaxed, Relaxed, add).is_err()) {
                 self.withdraw(Claim { end: epoch, ..claim }, now);
                 return false;
             }
@@ -146,7 +146,7 @@ impl<'a> Loads<'a> {
         let Some(cell) = self.cell(rank, epoch) else { return 0 };
         let sum = |cell| unpack(cell, epoch).saturating_sub(removed).saturating_add(added);
         let update = |cell| (sum(cell) != unpack(cell, epoch)).then(|| pack(epoch, sum(cell)));
-        let (Ok(before) | Err(before)) = cell.fetch_update(Relaxed, Relaxed, update);
+        let (Ok(before) | Err(before)) = cell.try_update(Relaxed, Relaxed, update);
         sum(before)
     }
 }

@@ -304,23 +304,23 @@ fn is_isolated(object: *mut c_void) -> bool {
 
 /// Exports functions that pass their return address to another, in the register of its last argument.
 macro_rules! export_with_caller {
-    ($($name:ident => $target:ident($register:literal);)*) => {$(
+    ($($name:ident($($type:ty),*) -> $result:ty => $target:ident($register:literal);)*) => {$(
         // SAFETY: the register is not among those of the arguments, and the stack stays as it is.
         #[unsafe(naked)]
         #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name() {
+        unsafe extern "C" fn $name($(_: $type),*) -> $result {
             naked_asm!(concat!("mov ", $register, ", [rsp]"), "jmp {}", sym $target)
         }
     )*};
 }
 
 export_with_caller! {
-    malloc => malloc_for("rsi");
-    calloc => calloc_for("rdx");
-    realloc => realloc_for("rdx");
-    memalign => memalign_for("rdx");
-    aligned_alloc => memalign_for("rdx");
-    posix_memalign => posix_memalign_for("rcx");
+    malloc(usize) -> *mut c_void => malloc_for("rsi");
+    calloc(usize, usize) -> *mut c_void => calloc_for("rdx");
+    realloc(*mut c_void, usize) -> *mut c_void => realloc_for("rdx");
+    memalign(usize, usize) -> *mut c_void => memalign_for("rdx");
+    aligned_alloc(usize, usize) -> *mut c_void => memalign_for("rdx");
+    posix_memalign(*mut *mut c_void, usize, usize) -> c_int => posix_memalign_for("rcx");
 }
 
 extern "C" fn malloc_for(size: usize, caller: usize) -> *mut c_void {

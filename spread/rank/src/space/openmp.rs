@@ -159,11 +159,12 @@ impl Replacement {
         }
         let mut obstacle = None;
         for import in elf.imports() {
-            let name = String::from_utf8_lossy(import.name());
+            let Some(symbol) = import.name().into_name() else { continue };
+            let name = String::from_utf8_lossy(symbol);
             let is_openmp = import.library().starts_with(b"libgomp")
                 || name.starts_with("GOMP_")
                 || name.starts_with("__kmpc_");
-            let is_known = self.offered.contains(import.name())
+            let is_known = self.offered.contains(symbol)
                 || LEFT_TO_LIBGOMP.iter().any(|prefix| name.starts_with(prefix));
             if is_openmp && !is_known {
                 return Some(Obstacle::EntryPoint(name.into()));

@@ -115,7 +115,7 @@ impl<'s, 'a> SnapshotHandler<'s, 'a> {
 /// The hooks through which the shard reports changes.
 impl SnapshotHandler<'_, '_> {
     /// Copies the pages whose frames some effects will change. Returns the pages that arrive.
-    pub(super) fn before_effects(&mut self, effects: &[Effect]) -> SmallVec<[PageId; 1]> {
+    pub(super) fn before_effects(&mut self, effects: &[Effect]) -> SmallVec<PageId, 1> {
         let mut arrivals = SmallVec::new();
         for effect in effects {
             match *effect {

@@ -21,6 +21,6 @@ types="$types|device_cap_flags|port_state|port_attr|mw_bind_info)"
 bindgen /usr/include/infiniband/verbs.h --output bindings.rs \
   --dynamic-loading Verbs --dynamic-link-require-all \
   --no-layout-tests --no-doc-comments --default-enum-style consts --no-prepend-enum-name --with-derive-default \
-  --rust-edition 2024 --rust-target 1.95 --wrap-unsafe-ops --use-core --ctypes-prefix core::ffi \
+  --rust-edition 2024 --rust-target 1.100 --wrap-unsafe-ops --use-core --ctypes-prefix core::ffi \
   --allowlist-function "$functions" --allowlist-type "$types" \
   --blocklist-type '_*pthread_.*|timespec|__atomic_wide_counter.*' --raw-line 'use libc::{pthread_cond_t, pthread_mutex_t};'
