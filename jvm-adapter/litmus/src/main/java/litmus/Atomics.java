@@ -37,11 +37,10 @@ public final class Atomics {
     }
 
     private int increment() {
-      return count.updateAndGet(
-          value -> {
-            Delay.random();
-            return value + 1;
-          });
+      return count.updateAndGet(value -> {
+        Delay.random();
+        return value + 1;
+      });
     }
   }
 

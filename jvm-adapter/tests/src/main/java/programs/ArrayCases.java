@@ -52,18 +52,17 @@ public final class ArrayCases {
     float[] f = {1, 2, 3};
     double[] d = {1, 2, 3};
     String[] t = {"a", null, "c"};
-    remotely(
-        () -> {
-          z[1] = true;
-          b[1] = -128;
-          c[1] += 10;
-          s[1] = -32768;
-          i[1] = Integer.MIN_VALUE;
-          j[1] <<= 60;
-          f[1] /= 0;
-          d[1] = -0.0;
-          t[1] = t[0] + t[2];
-        });
+    remotely(() -> {
+      z[1] = true;
+      b[1] = -128;
+      c[1] += 10;
+      s[1] = -32768;
+      i[1] = Integer.MIN_VALUE;
+      j[1] <<= 60;
+      f[1] /= 0;
+      d[1] = -0.0;
+      t[1] = t[0] + t[2];
+    });
     print(z, b, c, s, i, j, f, d, t);
     print(z[1], b[1], c[1], s[1], i[1], j[1], f[1], d[1], t[1]);
   }
@@ -170,14 +169,12 @@ public final class ArrayCases {
   public static void storesBeforeAnExceptionRemain() {
     int[] array = new int[4];
     print(
-        compute(
-            () ->
-                thrown(
-                    () -> {
-                      for (int i = 0; i <= array.length; i++) {
-                        array[i] = i + 1;
-                      }
-                    })),
+        compute(() ->
+            thrown(() -> {
+              for (int i = 0; i <= array.length; i++) {
+                array[i] = i + 1;
+              }
+            })),
         array);
   }
 
@@ -308,15 +305,14 @@ public final class ArrayCases {
 
   public static void overloads() {
     int[][] matrix = new int[1][1];
-    remotely(
-        () ->
-            print(
-                overload(matrix),
-                overload(matrix[0]),
-                overload(new long[0]),
-                overload(new String[0]),
-                overload(new Grid[0]),
-                overload(new byte[0])));
+    remotely(() ->
+        print(
+            overload(matrix),
+            overload(matrix[0]),
+            overload(new long[0]),
+            overload(new String[0]),
+            overload(new Grid[0]),
+            overload(new byte[0])));
   }
 
   public static void varargs() {

@@ -210,14 +210,13 @@ public final class ArraySharingCases {
 
   public static void adjacentElementsWithQueue() {
     SynchronousQueue<Integer> queue = new SynchronousQueue<>();
-    exchange(
-        (id, step) -> {
-          if (id == 0) {
-            queue.put(step);
-          } else {
-            queue.take();
-          }
-        });
+    exchange((id, step) -> {
+      if (id == 0) {
+        queue.put(step);
+      } else {
+        queue.take();
+      }
+    });
   }
 
   public static void adjacentElementsWithStartAndJoin() {
@@ -265,18 +264,16 @@ public final class ArraySharingCases {
   public static void atomicsOnBytesBesidePlainStores() {
     byte[] bytes = new byte[OWN_PAGES];
     Thread plain =
-        spawn(
-            () -> {
-              for (int i = 0; i < 100; i++) {
-                bytes[OWN_PAGES / 2 + 1]++;
-                LockSupport.parkNanos(100_000);
-              }
-            });
-    // The result is not boxed, because C2 of JDK 17 fails to extend its sign.
-    contend(
-        () -> {
-          BYTES.getAndAdd(bytes, OWN_PAGES / 2, (byte) 1);
+        spawn(() -> {
+          for (int i = 0; i < 100; i++) {
+            bytes[OWN_PAGES / 2 + 1]++;
+            LockSupport.parkNanos(100_000);
+          }
         });
+    // The result is not boxed, because C2 of JDK 17 fails to extend its sign.
+    contend(() -> {
+      BYTES.getAndAdd(bytes, OWN_PAGES / 2, (byte) 1);
+    });
     Suite.until(() -> !plain.isAlive());
     print(bytes[OWN_PAGES / 2], bytes[OWN_PAGES / 2 + 1]);
   }
@@ -293,12 +290,11 @@ public final class ArraySharingCases {
   public static void monitorsOfArraysExclude() {
     for (long[] counters : new long[][] {new long[1], new long[OWN_PAGES]}) {
       int last = counters.length - 1;
-      contend(
-          () -> {
-            synchronized (counters) {
-              counters[last]++;
-            }
-          });
+      contend(() -> {
+        synchronized (counters) {
+          counters[last]++;
+        }
+      });
       print(counters[last]);
     }
   }
@@ -309,18 +305,17 @@ public final class ArraySharingCases {
     Message[] latest = {new Message(0, new int[8], "0")};
     AtomicInteger wrong = new AtomicInteger();
     Thread reader =
-        spawn(
-            () -> {
-              for (int number = 0; number < 200; Thread.yield()) {
-                Message message = latest[0];
-                number = message.number;
-                boolean isIntact =
-                    message.values.length == 8
-                        && message.values[7] == number
-                        && message.text.equals(Integer.toString(number));
-                wrong.addAndGet(isIntact ? 0 : 1);
-              }
-            });
+        spawn(() -> {
+          for (int number = 0; number < 200; Thread.yield()) {
+            Message message = latest[0];
+            number = message.number;
+            boolean isIntact =
+                message.values.length == 8
+                    && message.values[7] == number
+                    && message.text.equals(Integer.toString(number));
+            wrong.addAndGet(isIntact ? 0 : 1);
+          }
+        });
     for (int number = 1; number <= 200; number++) {
       int[] values = new int[8];
       Arrays.fill(values, number);

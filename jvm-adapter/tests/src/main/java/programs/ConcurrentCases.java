@@ -92,11 +92,10 @@ public final class ConcurrentCases {
     AtomicInteger count = new AtomicInteger();
     AtomicLong max = new AtomicLong();
     AtomicBoolean claimed = new AtomicBoolean();
-    contend(
-        i -> {
-          count.addAndGet(claimed.compareAndSet(false, true) ? 1000 : 1);
-          max.accumulateAndGet(i, Math::max);
-        });
+    contend(i -> {
+      count.addAndGet(claimed.compareAndSet(false, true) ? 1000 : 1);
+      max.accumulateAndGet(i, Math::max);
+    });
     print(count, max, claimed);
   }
 
@@ -104,12 +103,11 @@ public final class ConcurrentCases {
     AtomicIntegerArray ints = new AtomicIntegerArray(3);
     AtomicLongArray longs = new AtomicLongArray(2);
     AtomicReferenceArray<String> strings = new AtomicReferenceArray<>(new String[] {""});
-    contend(
-        i -> {
-          ints.incrementAndGet(i % 3);
-          longs.addAndGet(i % 2, i);
-          strings.updateAndGet(0, text -> text + "x");
-        });
+    contend(i -> {
+      ints.incrementAndGet(i % 3);
+      longs.addAndGet(i % 2, i);
+      strings.updateAndGet(0, text -> text + "x");
+    });
     print(ints, longs, strings.get(0).length());
   }
 
@@ -134,12 +132,11 @@ public final class ConcurrentCases {
     LongAdder longs = new LongAdder();
     DoubleAdder doubles = new DoubleAdder();
     LongAccumulator max = new LongAccumulator(Math::max, 0);
-    contend(
-        i -> {
-          longs.add(i);
-          doubles.add(0.5);
-          max.accumulate(i);
-        });
+    contend(i -> {
+      longs.add(i);
+      doubles.add(0.5);
+      max.accumulate(i);
+    });
     print(longs, doubles, max);
   }
 
@@ -151,12 +148,11 @@ public final class ConcurrentCases {
             new ReentrantReadWriteLock().writeLock(),
             new StampedLock().asWriteLock())) {
       int[] counter = {0};
-      contend(
-          i -> {
-            lock.lock();
-            counter[0]++;
-            lock.unlock();
-          });
+      contend(i -> {
+        lock.lock();
+        counter[0]++;
+        lock.unlock();
+      });
       print(counter[0]);
     }
   }
@@ -165,13 +161,12 @@ public final class ConcurrentCases {
     ReentrantLock lock = new ReentrantLock();
     lock.lock();
     lock.lock();
-    remotely(
-        () ->
-            print(
-                lock.isLocked(),
-                lock.isHeldByCurrentThread(),
-                lock.tryLock(5, TimeUnit.MILLISECONDS),
-                thrown(lock::unlock)));
+    remotely(() ->
+        print(
+            lock.isLocked(),
+            lock.isHeldByCurrentThread(),
+            lock.tryLock(5, TimeUnit.MILLISECONDS),
+            thrown(lock::unlock)));
     Thread waiter = spawn(() -> print(thrown(lock::lockInterruptibly)));
     until(() -> lock.hasQueuedThread(waiter));
     waiter.interrupt();
@@ -242,13 +237,12 @@ public final class ConcurrentCases {
     Semaphore permits = new Semaphore(2);
     AtomicInteger inside = new AtomicInteger();
     AtomicInteger peak = new AtomicInteger();
-    contend(
-        i -> {
-          permits.acquire();
-          peak.accumulateAndGet(inside.incrementAndGet(), Math::max);
-          inside.decrementAndGet();
-          permits.release();
-        });
+    contend(i -> {
+      permits.acquire();
+      peak.accumulateAndGet(inside.incrementAndGet(), Math::max);
+      inside.decrementAndGet();
+      permits.release();
+    });
     print(peak.get() <= 2, permits.availablePermits());
   }
 
@@ -344,15 +338,14 @@ public final class ConcurrentCases {
   public static void computeIfAbsentRunsOnce() {
     Map<Integer, AtomicInteger> map = new ConcurrentHashMap<>();
     AtomicInteger created = new AtomicInteger();
-    contend(
-        i ->
-            map.computeIfAbsent(
-                    i % 5,
-                    key -> {
-                      created.incrementAndGet();
-                      return new AtomicInteger();
-                    })
-                .incrementAndGet());
+    contend(i ->
+        map.computeIfAbsent(
+                i % 5,
+                key -> {
+                  created.incrementAndGet();
+                  return new AtomicInteger();
+                })
+            .incrementAndGet());
     print(map, created);
   }
 

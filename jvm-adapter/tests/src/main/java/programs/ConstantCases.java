@@ -112,13 +112,12 @@ public final class ConstantCases {
     for (Object lock : locks) {
       boolean[] hasEntered = {false};
       synchronized (lock) {
-        Suite.spawn(
-            () -> {
-              synchronized (lock) {
-                hasEntered[0] = true;
-                lock.notifyAll();
-              }
-            });
+        Suite.spawn(() -> {
+          synchronized (lock) {
+            hasEntered[0] = true;
+            lock.notifyAll();
+          }
+        });
         print(hasEntered[0]);
         while (!hasEntered[0]) {
           lock.wait();

@@ -227,16 +227,15 @@ public final class ExecutorCases {
   public static void timer() throws Exception {
     CountDownLatch fired = new CountDownLatch(1);
     Timer timer = new Timer(true);
-    remotely(
-        () ->
-            timer.schedule(
-                new TimerTask() {
-                  @Override
-                  public void run() {
-                    fired.countDown();
-                  }
-                },
-                5));
+    remotely(() ->
+        timer.schedule(
+            new TimerTask() {
+              @Override
+              public void run() {
+                fired.countDown();
+              }
+            },
+            5));
     fired.await();
     timer.cancel();
     print("fired");
@@ -278,10 +277,9 @@ public final class ExecutorCases {
         compute(() -> new ArrayList<>(List.of("to", "be", "or", "not", "to", "be")));
     print(words.stream().distinct().sorted().collect(Collectors.joining("-")));
     print(
-        compute(
-            () ->
-                words.stream()
-                    .collect(Collectors.groupingBy(w -> w, TreeMap::new, Collectors.counting()))));
+        compute(() ->
+            words.stream()
+                .collect(Collectors.groupingBy(w -> w, TreeMap::new, Collectors.counting()))));
     print(
         compute(() -> words.stream().map(String::length).toList()),
         compute(() -> words.stream().collect(Collectors.partitioningBy(w -> w.length() > 2))));

@@ -109,12 +109,11 @@ public final class FileCases {
   public static void writesAreVisibleWithoutFlushOrClose() throws Exception {
     try (FileOutputStream out = new FileOutputStream(file("order"))) {
       for (int round = 0; round < 3; round++) {
-        remotely(
-            () -> {
-              for (int i = 0; i < 10; i++) {
-                out.write('r');
-              }
-            });
+        remotely(() -> {
+          for (int i = 0; i < 10; i++) {
+            out.write('r');
+          }
+        });
         print(file("order").length());
         out.write('h');
       }
@@ -131,13 +130,12 @@ public final class FileCases {
       byte[] actual = new byte[expected.length];
       for (int start = 0; start < 2_000_000; start += 200_000) {
         int offset = start;
-        remotely(
-            () -> {
-              for (int i = 0; i < 100; i++) {
-                in.read(actual, offset + i * 1999, 1999);
-              }
-              actual[offset + 199_900] = (byte) in.read();
-            });
+        remotely(() -> {
+          for (int i = 0; i < 100; i++) {
+            in.read(actual, offset + i * 1999, 1999);
+          }
+          actual[offset + 199_900] = (byte) in.read();
+        });
         in.read(actual, offset + 199_901, 99);
       }
       print(in.getChannel().position(), compute(in::available));
@@ -152,21 +150,20 @@ public final class FileCases {
     List<Suite.Source<InputStream>> openers =
         List.of(() -> new FileInputStream(path.toFile()), () -> Files.newInputStream(path));
     for (Suite.Source<InputStream> opener : openers) {
-      remotely(
-          () -> {
-            InputStream in = opener.get();
-            for (int i = 0; i < 10; i++) {
-              in.read();
-            }
-            print(in.available(), in.skip(5), in.available());
-            while (in.available() > 0) {
-              in.read(new byte[4096]);
-            }
-            Files.write(path, new byte[7], StandardOpenOption.APPEND);
-            print(in.available());
-            in.close();
-            print(thrown(in::available));
-          });
+      remotely(() -> {
+        InputStream in = opener.get();
+        for (int i = 0; i < 10; i++) {
+          in.read();
+        }
+        print(in.available(), in.skip(5), in.available());
+        while (in.available() > 0) {
+          in.read(new byte[4096]);
+        }
+        Files.write(path, new byte[7], StandardOpenOption.APPEND);
+        print(in.available());
+        in.close();
+        print(thrown(in::available));
+      });
     }
   }
 
@@ -175,24 +172,22 @@ public final class FileCases {
     FileInputStream in = new FileInputStream(noiseFile("progress", 500_000).toFile());
     for (long start : new long[] {7, 490_000}) {
       in.getChannel().position(start);
-      remotely(
-          () -> {
-            long sum = 0;
-            for (int i = 0; i < 100; i++) {
-              in.read(new byte[4096]);
-              sum += in.getChannel().position();
-            }
-            print(sum);
-          });
+      remotely(() -> {
+        long sum = 0;
+        for (int i = 0; i < 100; i++) {
+          in.read(new byte[4096]);
+          sum += in.getChannel().position();
+        }
+        print(sum);
+      });
     }
     in.getChannel().position(0);
-    remotely(
-        () -> {
-          print(in.read(), in.getChannel().position());
-          Thread.currentThread().interrupt();
-          print(thrown(() -> in.getChannel().position()), Thread.interrupted());
-          print(thrown(() -> in.getChannel().position()));
-        });
+    remotely(() -> {
+      print(in.read(), in.getChannel().position());
+      Thread.currentThread().interrupt();
+      print(thrown(() -> in.getChannel().position()), Thread.interrupted());
+      print(thrown(() -> in.getChannel().position()));
+    });
   }
 
   /** After the seek, the windows are small again, and rank 0 fills them without being ordered. */
@@ -200,16 +195,15 @@ public final class FileCases {
     try (RandomAccessFile file =
         new RandomAccessFile(noiseFile("reused", 2_000_000).toFile(), "r")) {
       for (long start : new long[] {0, 5}) {
-        remotely(
-            () -> {
-              file.seek(start);
-              byte[] bytes = new byte[8192];
-              long hash = 0;
-              for (int count = file.read(bytes); count > 0; count = file.read(bytes)) {
-                hash = 31 * hash + Arrays.hashCode(bytes) + file.getFilePointer();
-              }
-              print(hash, file.getFilePointer());
-            });
+        remotely(() -> {
+          file.seek(start);
+          byte[] bytes = new byte[8192];
+          long hash = 0;
+          for (int count = file.read(bytes); count > 0; count = file.read(bytes)) {
+            hash = 31 * hash + Arrays.hashCode(bytes) + file.getFilePointer();
+          }
+          print(hash, file.getFilePointer());
+        });
         print(file.getFilePointer());
       }
     }
@@ -219,13 +213,12 @@ public final class FileCases {
     byte[] expected = noise(24_000_000);
     try (InputStream in = new FileInputStream(noiseFile("long", expected.length).toFile())) {
       CRC32 crc = new CRC32();
-      remotely(
-          () -> {
-            byte[] bytes = new byte[100_001];
-            for (int i = 0; i < 150; i++) {
-              crc.update(bytes, 0, in.read(bytes));
-            }
-          });
+      remotely(() -> {
+        byte[] bytes = new byte[100_001];
+        for (int i = 0; i < 150; i++) {
+          crc.update(bytes, 0, in.read(bytes));
+        }
+      });
       crc.update(in.readAllBytes());
       print(crc.getValue() == checksum(ByteBuffer.wrap(expected)));
     }
@@ -244,13 +237,12 @@ public final class FileCases {
             return Arrays.toString(bytes);
           };
       print(compute(readTen));
-      remotely(
-          () -> {
-            out.seek(10);
-            for (int i = 1; i <= 8; i++) {
-              out.write(i);
-            }
-          });
+      remotely(() -> {
+        out.seek(10);
+        for (int i = 1; i <= 8; i++) {
+          out.write(i);
+        }
+      });
       print(compute(readTen));
     }
   }
@@ -260,12 +252,11 @@ public final class FileCases {
     Files.writeString(path, "a".repeat(100));
     try (FileInputStream in = new FileInputStream(path.toFile())) {
       ByteBuffer mapped = in.getChannel().map(FileChannel.MapMode.READ_ONLY, 0, 100);
-      remotely(
-          () -> {
-            print(in.read(), in.read(), in.read(), in.read(), mapped.get(4));
-            change.run();
-            print(in.read(), Files.size(path) == 0 ? "empty" : mapped.get(4));
-          });
+      remotely(() -> {
+        print(in.read(), in.read(), in.read(), in.read(), mapped.get(4));
+        change.run();
+        print(in.read(), Files.size(path) == 0 ? "empty" : mapped.get(4));
+      });
     }
   }
 
@@ -311,12 +302,11 @@ public final class FileCases {
   public static void ownMappingSeesRemoteWrites() throws Exception {
     try (RandomAccessFile file = new RandomAccessFile(noiseFile("seen", 100).toFile(), "rw")) {
       ByteBuffer mapped = file.getChannel().map(FileChannel.MapMode.READ_ONLY, 0, 100);
-      remotely(
-          () -> {
-            for (int i = 0; i < 10; i++) {
-              file.write(i);
-            }
-          });
+      remotely(() -> {
+        for (int i = 0; i < 10; i++) {
+          file.write(i);
+        }
+      });
       print(mapped.get(9));
     }
   }
@@ -325,12 +315,11 @@ public final class FileCases {
     FileChannel channel = new RandomAccessFile(file("closed"), "rw").getChannel();
     channel.map(FileChannel.MapMode.READ_ONLY, 0, 10);
     channel.close();
-    remotely(
-        () -> {
-          for (int i = 0; i < 4; i++) {
-            print(thrown(() -> channel.write(ByteBuffer.allocate(1))));
-          }
-        });
+    remotely(() -> {
+      for (int i = 0; i < 4; i++) {
+        print(thrown(() -> channel.write(ByteBuffer.allocate(1))));
+      }
+    });
   }
 
   public static void channelOfTheStandardOutput() {
@@ -351,19 +340,18 @@ public final class FileCases {
   }
 
   public static void errorsReachTheCaller() throws Exception {
-    remotely(
-        () -> {
-          print(thrown(() -> new FileInputStream(file("absent"))));
-          print(thrown(() -> Files.size(file("absent").toPath())));
-          try (OutputStream full = new FileOutputStream("/dev/full")) {
-            for (int i = 0; i < 4; i++) {
-              print(failure(() -> full.write(new byte[10])));
-            }
-            print(thrown(() -> full.write(new byte[10], 5, 6)), thrown(() -> full.write(null)));
-          }
-          StackTraceElement[] trace = failure(() -> file("a/b").createNewFile()).getStackTrace();
-          print(Stream.of(trace).anyMatch(frame -> frame.getClassName().contains("FileCases")));
-        });
+    remotely(() -> {
+      print(thrown(() -> new FileInputStream(file("absent"))));
+      print(thrown(() -> Files.size(file("absent").toPath())));
+      try (OutputStream full = new FileOutputStream("/dev/full")) {
+        for (int i = 0; i < 4; i++) {
+          print(failure(() -> full.write(new byte[10])));
+        }
+        print(thrown(() -> full.write(new byte[10], 5, 6)), thrown(() -> full.write(null)));
+      }
+      StackTraceElement[] trace = failure(() -> file("a/b").createNewFile()).getStackTrace();
+      print(Stream.of(trace).anyMatch(frame -> frame.getClassName().contains("FileCases")));
+    });
   }
 
   static final class CountingStream extends FileInputStream {
@@ -391,17 +379,16 @@ public final class FileCases {
 
   public static void randomAccessAndDescriptors() throws Exception {
     try (RandomAccessFile file = compute(() -> new RandomAccessFile(file("random"), "rw"))) {
-      remotely(
-          () -> {
-            file.writeUTF("text");
-            file.writeLong(42);
-            FileDescriptor descriptor = file.getFD();
-            new FileOutputStream(descriptor).write(7);
-            descriptor.sync();
-            print(file.length(), file.getFilePointer());
-            file.setLength(20);
-            file.seek(0);
-          });
+      remotely(() -> {
+        file.writeUTF("text");
+        file.writeLong(42);
+        FileDescriptor descriptor = file.getFD();
+        new FileOutputStream(descriptor).write(7);
+        descriptor.sync();
+        print(file.length(), file.getFilePointer());
+        file.setLength(20);
+        file.seek(0);
+      });
       print(file.readUTF(), compute(file::readLong), file.read(), file.length());
       print(compute(() -> thrown(() -> file.readFully(new byte[100]))));
     }
@@ -415,67 +402,61 @@ public final class FileCases {
                 directory.resolve("target"), StandardOpenOption.CREATE, StandardOpenOption.WRITE)) {
       FileLock lock = compute(out::lock);
       print(lock.isValid(), thrown(out::tryLock));
-      remotely(
-          () -> {
-            ByteBuffer[] parts = {ByteBuffer.allocate(10), ByteBuffer.allocateDirect(300_000)};
-            print(in.read(parts), checksum(parts[1].flip()));
-            print(out.write(new ByteBuffer[] {parts[0].flip(), parts[1].flip()}));
-            print(in.transferTo(300_010, 1_000_000, out));
-            try (FileChannel nothing =
-                FileChannel.open(Path.of("/dev/null"), StandardOpenOption.WRITE)) {
-              print(in.transferTo(0, 1000, nothing));
-            }
-            out.force(true);
-            lock.release();
-          });
+      remotely(() -> {
+        ByteBuffer[] parts = {ByteBuffer.allocate(10), ByteBuffer.allocateDirect(300_000)};
+        print(in.read(parts), checksum(parts[1].flip()));
+        print(out.write(new ByteBuffer[] {parts[0].flip(), parts[1].flip()}));
+        print(in.transferTo(300_010, 1_000_000, out));
+        try (FileChannel nothing =
+            FileChannel.open(Path.of("/dev/null"), StandardOpenOption.WRITE)) {
+          print(in.transferTo(0, 1000, nothing));
+        }
+        out.force(true);
+        lock.release();
+      });
       print(lock.isValid(), Files.mismatch(source, directory.resolve("target")));
-      remotely(
-          () -> {
-            Thread.currentThread().interrupt();
-            print(thrown(() -> in.read(ByteBuffer.allocate(1))), Thread.interrupted());
-          });
+      remotely(() -> {
+        Thread.currentThread().interrupt();
+        print(thrown(() -> in.read(ByteBuffer.allocate(1))), Thread.interrupted());
+      });
       print(in.isOpen());
     }
   }
 
   public static void asynchronousChannel() throws Exception {
     Path path = noiseFile("asynchronous", 1000);
-    remotely(
-        () -> {
-          try (AsynchronousFileChannel channel = AsynchronousFileChannel.open(path)) {
-            for (int i = 0; i < 20; i++) {
-              ByteBuffer buffer = ByteBuffer.allocate(100);
-              print(channel.read(buffer, i).get(), checksum(buffer.flip()));
-            }
-          }
-        });
+    remotely(() -> {
+      try (AsynchronousFileChannel channel = AsynchronousFileChannel.open(path)) {
+        for (int i = 0; i < 20; i++) {
+          ByteBuffer buffer = ByteBuffer.allocate(100);
+          print(channel.read(buffer, i).get(), checksum(buffer.flip()));
+        }
+      }
+    });
   }
 
   public static void directoriesAndAttributes() throws Exception {
-    remotely(
-        () -> {
-          Path tree = Files.createDirectories(directory.resolve("tree/a"));
-          try (WatchService watcher = tree.getFileSystem().newWatchService()) {
-            tree.register(watcher, StandardWatchEventKinds.ENTRY_CREATE);
-            Path leaf = Files.writeString(tree.resolve("leaf"), "text");
-            print(watcher.take().pollEvents().get(0).context());
-            Files.setLastModifiedTime(leaf, FileTime.fromMillis(5000));
-            Files.setPosixFilePermissions(leaf, PosixFilePermissions.fromString("r--r-----"));
-            Path link = Files.createSymbolicLink(tree.resolve("link"), leaf);
-            print(link.toRealPath().getFileName(), leaf.toFile().lastModified());
-            print(PosixFilePermissions.toString(Files.getPosixFilePermissions(leaf)));
-            print(
-                Files.getAttribute(leaf, "size"),
-                Files.getOwner(leaf).equals(Files.getOwner(tree)));
-            Files.move(Files.copy(leaf, tree.resolve("copy")), tree.resolve("moved"));
-            Files.copy(Path.of("/proc/version"), tree.resolve("version"));
-          }
-          try (Stream<Path> paths = Files.walk(tree)) {
-            print(paths.map(path -> path.getFileName().toString()).sorted().toList());
-          }
-          File temporary = File.createTempFile("abc", null, tree.toFile());
-          print(tree.toFile().list().length, temporary.delete(), temporary.exists());
-        });
+    remotely(() -> {
+      Path tree = Files.createDirectories(directory.resolve("tree/a"));
+      try (WatchService watcher = tree.getFileSystem().newWatchService()) {
+        tree.register(watcher, StandardWatchEventKinds.ENTRY_CREATE);
+        Path leaf = Files.writeString(tree.resolve("leaf"), "text");
+        print(watcher.take().pollEvents().get(0).context());
+        Files.setLastModifiedTime(leaf, FileTime.fromMillis(5000));
+        Files.setPosixFilePermissions(leaf, PosixFilePermissions.fromString("r--r-----"));
+        Path link = Files.createSymbolicLink(tree.resolve("link"), leaf);
+        print(link.toRealPath().getFileName(), leaf.toFile().lastModified());
+        print(PosixFilePermissions.toString(Files.getPosixFilePermissions(leaf)));
+        print(Files.getAttribute(leaf, "size"), Files.getOwner(leaf).equals(Files.getOwner(tree)));
+        Files.move(Files.copy(leaf, tree.resolve("copy")), tree.resolve("moved"));
+        Files.copy(Path.of("/proc/version"), tree.resolve("version"));
+      }
+      try (Stream<Path> paths = Files.walk(tree)) {
+        print(paths.map(path -> path.getFileName().toString()).sorted().toList());
+      }
+      File temporary = File.createTempFile("abc", null, tree.toFile());
+      print(tree.toFile().list().length, temporary.delete(), temporary.exists());
+    });
   }
 
   public static void parallelLines() throws Exception {
@@ -524,16 +505,15 @@ public final class FileCases {
 
   public static void childProcesses() throws Exception {
     Process cat = compute(() -> new ProcessBuilder("sh", "-c", "cat; exit 3").start());
-    remotely(
-        () -> {
-          try (OutputStream in = cat.getOutputStream()) {
-            in.write("text".getBytes());
-          }
-          print(new String(cat.getInputStream().readAllBytes()), cat.onExit().get().exitValue());
-          ProcessBuilder echo = new ProcessBuilder("sh", "-c", "echo $NAME $PPID");
-          echo.environment().put("NAME", "value");
-          echo.redirectOutput(file("echo")).start().waitFor();
-        });
+    remotely(() -> {
+      try (OutputStream in = cat.getOutputStream()) {
+        in.write("text".getBytes());
+      }
+      print(new String(cat.getInputStream().readAllBytes()), cat.onExit().get().exitValue());
+      ProcessBuilder echo = new ProcessBuilder("sh", "-c", "echo $NAME $PPID");
+      echo.environment().put("NAME", "value");
+      echo.redirectOutput(file("echo")).start().waitFor();
+    });
     print(Files.readString(file("echo").toPath()).equals("value " + Suite.pid() + "\n"));
 
     Process sleeper = new ProcessBuilder("sleep", "100").start();
@@ -608,12 +588,11 @@ public final class FileCases {
         path -> {
           throw new IOException(witness.user.get());
         };
-    remotely(
-        () -> {
-          try (DirectoryStream<Path> own = Files.newDirectoryStream(parent, failing)) {
-            witness.during(() -> print(failure(() -> own.forEach(path -> {})).getCause()));
-          }
-        });
+    remotely(() -> {
+      try (DirectoryStream<Path> own = Files.newDirectoryStream(parent, failing)) {
+        witness.during(() -> print(failure(() -> own.forEach(path -> {})).getCause()));
+      }
+    });
   }
 
   public static void transferCallsItsChannelOnTheCallingThread() throws Exception {

@@ -80,12 +80,11 @@ public final class HandleCases {
     MethodHandle spread = subtract.asSpreader(int[].class, 2);
     MethodHandle dropped = MethodHandles.dropArguments(subtract, 0, List.of(String.class));
     MethodHandle boxed = subtract.asType(methodType(Object.class, Integer.class, Object.class));
-    remotely(
-        () -> {
-          print((int) filtered.invokeExact("abc", "d"), (int) swapped.invokeExact(1, 9));
-          print((int) spread.invokeExact(new int[] {7, 3}), (int) dropped.invokeExact("", 5, 4));
-          print((Object) boxed.invokeExact((Integer) 3, (Object) 8));
-        });
+    remotely(() -> {
+      print((int) filtered.invokeExact("abc", "d"), (int) swapped.invokeExact(1, 9));
+      print((int) spread.invokeExact(new int[] {7, 3}), (int) dropped.invokeExact("", 5, 4));
+      print((Object) boxed.invokeExact((Integer) 3, (Object) 8));
+    });
   }
 
   public static void laterChangesToAnArrayOfArgumentsHaveNoEffect() throws Throwable {

@@ -107,14 +107,13 @@ public final class HandoverCases {
 
   /** Starts a thread that takes some work at once, and counts it if it is right in the end. */
   private static Thread spawnReader(Box<Work> box, String expected, AtomicInteger right) {
-    return spawnElsewhere(
-        () -> {
-          Work work = box.take();
-          // This shares the array too.
-          int length = work.numbers.length;
-          Suite.until(() -> box.isDone);
-          right.addAndGet(length > 0 && work.toString().equals(expected) ? 1 : 0);
-        });
+    return spawnElsewhere(() -> {
+      Work work = box.take();
+      // This shares the array too.
+      int length = work.numbers.length;
+      Suite.until(() -> box.isDone);
+      right.addAndGet(length > 0 && work.toString().equals(expected) ? 1 : 0);
+    });
   }
 
   public static void storesOfARunningLoopArrive() {
@@ -153,12 +152,11 @@ public final class HandoverCases {
     long expected = new Sequence().advance(steps).number;
     Box<Sequence> box = new Box<>();
     Thread reader =
-        spawnElsewhere(
-            () -> {
-              Sequence sequence = box.take();
-              Suite.until(() -> box.isDone);
-              print(sequence.number == expected);
-            });
+        spawnElsewhere(() -> {
+          Sequence sequence = box.take();
+          Suite.until(() -> box.isDone);
+          print(sequence.number == expected);
+        });
     Sequence sequence = new Sequence();
     box.value = sequence;
     sequence.advance(steps);
@@ -215,14 +213,13 @@ public final class HandoverCases {
     for (int trial = 0; trial < TRIALS / 2; trial++) {
       Box<Counter> box = new Box<>();
       Thread other =
-          spawnElsewhere(
-              () -> {
-                Counter counter = box.take();
-                for (int i = 0; i < remoteIncrements; i++) {
-                  counter.increment();
-                }
-                box.isDone = true;
-              });
+          spawnElsewhere(() -> {
+            Counter counter = box.take();
+            for (int i = 0; i < remoteIncrements; i++) {
+              counter.increment();
+            }
+            box.isDone = true;
+          });
       Counter counter = counters.get();
       long increments = 0;
       box.value = counter;
@@ -386,16 +383,15 @@ public final class HandoverCases {
     waiters.get(1).interrupt();
     waiters.get(1).join();
     Suite.join(
-        spawnElsewhere(
-            () -> {
-              for (int woken = 1; woken < waiters.size(); woken++) {
-                Thread.sleep(50);
-                print(room.woken());
-                room.notifyOne();
-                int expected = woken + 1;
-                Suite.until(() -> room.woken() == expected);
-              }
-            }));
+        spawnElsewhere(() -> {
+          for (int woken = 1; woken < waiters.size(); woken++) {
+            Thread.sleep(50);
+            print(room.woken());
+            room.notifyOne();
+            int expected = woken + 1;
+            Suite.until(() -> room.woken() == expected);
+          }
+        }));
     waiters.forEach(Suite::join);
     print(room.outcomes);
   }
@@ -418,17 +414,16 @@ public final class HandoverCases {
       // After the first trials, the thread's exit shares the result without being asked for it.
       boolean waits = trial >= 2;
       Plain result =
-          compute(
-              () -> {
-                Plain fresh = new Plain();
-                if (waits) {
-                  // This inflates the JVM's monitor, which then looks locked.
-                  synchronized (fresh) {
-                    fresh.wait(50);
-                  }
-                }
-                return fresh;
-              });
+          compute(() -> {
+            Plain fresh = new Plain();
+            if (waits) {
+              // This inflates the JVM's monitor, which then looks locked.
+              synchronized (fresh) {
+                fresh.wait(50);
+              }
+            }
+            return fresh;
+          });
       synchronized (result) {
         print(trial);
       }
@@ -522,13 +517,12 @@ public final class HandoverCases {
     Pair pair = new Pair();
     Object[] array = elements();
     Suite.join(
-        spawnElsewhere(
-            () -> {
-              pair.first = null;
-              Pair.class.getDeclaredField("second").set(pair, null);
-              array[0] = null;
-              System.arraycopy(new Object[1], 0, array, 2, 1);
-            }));
+        spawnElsewhere(() -> {
+          pair.first = null;
+          Pair.class.getDeclaredField("second").set(pair, null);
+          array[0] = null;
+          System.arraycopy(new Object[1], 0, array, 2, 1);
+        }));
     print(pair.first, pair.second, array);
   }
 
@@ -536,12 +530,11 @@ public final class HandoverCases {
     Pair pair = new Pair();
     Object[][] arrays = {elements(), elements(), elements()};
     Suite.join(
-        spawnElsewhere(
-            () -> {
-              Pair copy = pair.copy();
-              print(copy.first, copy.second, arrays[0].clone(), Arrays.copyOf(arrays[1], 2));
-              System.arraycopy(arrays[2], 0, arrays[2], 1, 2);
-            }));
+        spawnElsewhere(() -> {
+          Pair copy = pair.copy();
+          print(copy.first, copy.second, arrays[0].clone(), Arrays.copyOf(arrays[1], 2));
+          System.arraycopy(arrays[2], 0, arrays[2], 1, 2);
+        }));
     print((Object) arrays[2]);
   }
 
@@ -557,18 +550,17 @@ public final class HandoverCases {
     int rounds = 30;
     CyclicBarrier start = new CyclicBarrier(2);
     Thread worker =
-        spawnElsewhere(
-            () -> {
-              for (int round = 1; round <= rounds; round++) {
-                start.await();
-                for (int[] row : job.rows) {
-                  Arrays.fill(row, round);
-                }
-                job.isFinished = true;
-                Suite.until(() -> box.isDone);
-                box.isDone = false;
-              }
-            });
+        spawnElsewhere(() -> {
+          for (int round = 1; round <= rounds; round++) {
+            start.await();
+            for (int[] row : job.rows) {
+              Arrays.fill(row, round);
+            }
+            job.isFinished = true;
+            Suite.until(() -> box.isDone);
+            box.isDone = false;
+          }
+        });
     int stale = 0;
     for (int round = 1; round <= rounds; round++) {
       job.isFinished = false;
@@ -591,16 +583,15 @@ public final class HandoverCases {
     int rounds = 100;
     CyclicBarrier turn = new CyclicBarrier(2);
     Thread writer =
-        spawnElsewhere(
-            () -> {
-              for (int round = 1; round <= rounds; round++) {
-                for (int i = 0; i < round * 37 % cells.length; i++) {
-                  cells[i][0] = round;
-                }
-                turn.await();
-                turn.await();
-              }
-            });
+        spawnElsewhere(() -> {
+          for (int round = 1; round <= rounds; round++) {
+            for (int i = 0; i < round * 37 % cells.length; i++) {
+              cells[i][0] = round;
+            }
+            turn.await();
+            turn.await();
+          }
+        });
     long sum = 0;
     for (int round = 1; round <= rounds; round++) {
       turn.await();
@@ -666,15 +657,14 @@ public final class HandoverCases {
     AtomicInteger ordered = new AtomicInteger();
     int rounds = 5;
     Thread worker =
-        spawnElsewhere(
-            () -> {
-              for (int round = 1; round <= rounds + 1; round++) {
-                while (ordered.get() < round) {
-                  // Any way of waiting would publish.
-                }
-                task.run();
-              }
-            });
+        spawnElsewhere(() -> {
+          for (int round = 1; round <= rounds + 1; round++) {
+            while (ordered.get() < round) {
+              // Any way of waiting would publish.
+            }
+            task.run();
+          }
+        });
     int stale = 0;
     for (int round = 1; round <= rounds; round++) {
       for (int[] row : task.rows) {
@@ -699,16 +689,15 @@ public final class HandoverCases {
     int rounds = 60;
     CyclicBarrier barrier = new CyclicBarrier(2);
     Thread worker =
-        spawnElsewhere(
-            () -> {
-              for (int round = 1; round <= rounds; round++) {
-                for (int[] buffer : buffers) {
-                  Arrays.fill(buffer, round);
-                }
-                barrier.await();
-                barrier.await();
-              }
-            });
+        spawnElsewhere(() -> {
+          for (int round = 1; round <= rounds; round++) {
+            for (int[] buffer : buffers) {
+              Arrays.fill(buffer, round);
+            }
+            barrier.await();
+            barrier.await();
+          }
+        });
     int stale = 0;
     for (int round = 1; round <= rounds; round++) {
       barrier.await();
@@ -724,17 +713,16 @@ public final class HandoverCases {
     int[] array = Arrays.copyOf(new int[] {1, 2, 3}, 1 << 19);
     VarHandle elements = MethodHandles.arrayElementVarHandle(int[].class);
     Suite.join(
-        spawnElsewhere(
-            () -> {
-              array[1000] = array[2];
-              for (int i = 2000; i < 9000; i++) {
-                array[i] = i;
-              }
-              System.arraycopy(array, 0, array, 20_000, 3);
-              elements.set(array, 30_000, 4);
-              elements.getAndAdd(array, 40_000, 5);
-              Array.setInt(array, 50_000, 6);
-            }));
+        spawnElsewhere(() -> {
+          array[1000] = array[2];
+          for (int i = 2000; i < 9000; i++) {
+            array[i] = i;
+          }
+          System.arraycopy(array, 0, array, 20_000, 3);
+          elements.set(array, 30_000, 4);
+          elements.getAndAdd(array, 40_000, 5);
+          Array.setInt(array, 50_000, 6);
+        }));
     print(Arrays.hashCode(array));
     array[60_000] = 7;
     Suite.join(spawnElsewhere(() -> print(array[60_000], array.length)));
@@ -817,25 +805,24 @@ public final class HandoverCases {
     int[][] rows = new int[20_000][1];
     int other = Cluster.size() - 1;
     FutureTask<Integer> overflows =
-        new FutureTask<>(
-            () -> {
-              int stale = 0;
-              for (int round = 1; round <= 5; round++) {
-                // This publishes, so that nothing is left to do from the previous round.
-                Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
-                try {
-                  try {
-                    fillUntilOverflow(rows, 0, round);
-                  } finally {
-                    int remote = Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
-                    stale += remote == Arrays.deepHashCode(rows) ? 0 : 1;
-                  }
-                } catch (StackOverflowError e) {
-                  // The rows have been compared already.
-                }
+        new FutureTask<>(() -> {
+          int stale = 0;
+          for (int round = 1; round <= 5; round++) {
+            // This publishes, so that nothing is left to do from the previous round.
+            Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
+            try {
+              try {
+                fillUntilOverflow(rows, 0, round);
+              } finally {
+                int remote = Cluster.callAt(other, () -> Arrays.deepHashCode(rows));
+                stale += remote == Arrays.deepHashCode(rows) ? 0 : 1;
               }
-              return stale;
-            });
+            } catch (StackOverflowError e) {
+              // The rows have been compared already.
+            }
+          }
+          return stale;
+        });
     Cluster.startAt(new Thread(null, overflows, "shallow", 256 * 1024), 0);
     print(overflows.get());
   }
@@ -853,15 +840,14 @@ public final class HandoverCases {
     ReferenceQueue<Object> queue = new ReferenceQueue<>();
     Box<String> received = new Box<>();
     Thread collector =
-        spawnElsewhere(
-            () -> {
-              Tagged reference = new Tagged("collected", queue);
-              while (received.value == null) {
-                System.gc();
-                Thread.sleep(10);
-              }
-              Reference.reachabilityFence(reference);
-            });
+        spawnElsewhere(() -> {
+          Tagged reference = new Tagged("collected", queue);
+          while (received.value == null) {
+            System.gc();
+            Thread.sleep(10);
+          }
+          Reference.reachabilityFence(reference);
+        });
     received.value = ((Tagged) queue.remove()).tag;
     collector.join();
     Tagged explicit = new Tagged("enqueued", queue);
@@ -896,13 +882,12 @@ public final class HandoverCases {
     for (int trial = 0; trial < 2; trial++) {
       Box<Tree> box = new Box<>();
       Thread other =
-          spawnElsewhere(
-              () -> {
-                Tree tree = box.take();
-                print(tree.children[1].addToEach(2));
-                Suite.until(() -> box.isDone);
-                print(tree.addToEach(0));
-              });
+          spawnElsewhere(() -> {
+            Tree tree = box.take();
+            print(tree.children[1].addToEach(2));
+            Suite.until(() -> box.isDone);
+            print(tree.addToEach(0));
+          });
       Tree tree = new Tree(13);
       box.value = tree;
       Suite.until(() -> box.isTaken);
@@ -932,13 +917,12 @@ public final class HandoverCases {
       Box<Tally[]> box = new Box<>();
       AtomicInteger stores = new AtomicInteger();
       Thread reader =
-          spawnElsewhere(
-              () -> {
-                Tally[] taken = box.take();
-                Suite.until(() -> box.isDone);
-                int sum = Arrays.stream(taken).mapToInt(tally -> tally.count).sum();
-                wrong.addAndGet(sum == stores.get() ? 0 : 1);
-              });
+          spawnElsewhere(() -> {
+            Tally[] taken = box.take();
+            Suite.until(() -> box.isDone);
+            int sum = Arrays.stream(taken).mapToInt(tally -> tally.count).sum();
+            wrong.addAndGet(sum == stores.get() ? 0 : 1);
+          });
       box.value = tallies;
       int next = 0;
       while (next < tallies.length && !box.isTaken) {
@@ -964,21 +948,20 @@ public final class HandoverCases {
     for (int trial = 0; trial < 3; trial++) {
       Box<Workspace> box = new Box<>();
       Thread worker =
-          spawnElsewhere(
-              () -> {
-                Workspace own = new Workspace();
-                box.value = own;
-                Suite.until(() -> box.isTaken);
-                for (int round = 1; round <= rounds; round++) {
-                  for (int i = 0; i < own.buffer.length; i++) {
-                    own.buffer[i] += round * i;
-                  }
-                  own.round = round;
-                  Thread.sleep(10);
-                }
-                Suite.until(() -> box.isDone);
-                own.buffer[7] = -1;
-              });
+          spawnElsewhere(() -> {
+            Workspace own = new Workspace();
+            box.value = own;
+            Suite.until(() -> box.isTaken);
+            for (int round = 1; round <= rounds; round++) {
+              for (int i = 0; i < own.buffer.length; i++) {
+                own.buffer[i] += round * i;
+              }
+              own.round = round;
+              Thread.sleep(10);
+            }
+            Suite.until(() -> box.isDone);
+            own.buffer[7] = -1;
+          });
       Workspace workspace = box.take();
       Suite.until(() -> workspace.round == rounds);
       print(Arrays.hashCode(workspace.buffer));

@@ -179,12 +179,11 @@ public final class IoCases {
     deflater.setInput(sharedBytes());
     deflater.finish();
     int length = deflater.deflate(packed);
-    remotely(
-        () -> {
-          Inflater inflater = new Inflater();
-          inflater.setInput(packed, 0, length);
-          inflater.inflate(unpacked);
-        });
+    remotely(() -> {
+      Inflater inflater = new Inflater();
+      inflater.setInput(packed, 0, length);
+      inflater.inflate(unpacked);
+    });
     print(new String(unpacked, UTF_8));
   }
 
@@ -196,14 +195,13 @@ public final class IoCases {
 
   public static void serialization() throws Exception {
     Document document = new Document();
-    remotely(
-        () -> {
-          document.title = "title";
-          document.pages = new int[] {1, 2};
-          document.self = document;
-          document.tags.add("tag");
-          document.cached = 9;
-        });
+    remotely(() -> {
+      document.title = "title";
+      document.pages = new int[] {1, 2};
+      document.self = document;
+      document.tags.add("tag");
+      document.cached = 9;
+    });
     ByteArrayOutputStream out = new ByteArrayOutputStream();
     try (ObjectOutputStream objects = new ObjectOutputStream(out)) {
       objects.writeObject(document);

@@ -193,12 +193,11 @@ public final class JdkStateCases {
           isWaiting = state.length() > 0;
         }
       }
-      remotely(
-          () -> {
-            synchronized (state) {
-              state.append(", notified").notifyAll();
-            }
-          });
+      remotely(() -> {
+        synchronized (state) {
+          state.append(", notified").notifyAll();
+        }
+      });
       print(new String(client.getInputStream().readNBytes(12), UTF_8), state);
     } finally {
       server.stop(0);
@@ -225,11 +224,10 @@ public final class JdkStateCases {
     Files.createDirectories(directory.resolve(".java/.userPrefs"));
     System.setProperty("java.util.prefs.userRoot", directory.toString());
     settings().put("first", "1");
-    remotely(
-        () -> {
-          settings().put("second", settings().get("first", "absent"));
-          settings().flush();
-        });
+    remotely(() -> {
+      settings().put("second", settings().get("first", "absent"));
+      settings().flush();
+    });
     print(settings().get("second", "absent"));
     // The JDK's shutdown hook still needs the files.
     try (Stream<Path> files = Files.walk(directory)) {
@@ -313,17 +311,16 @@ public final class JdkStateCases {
     for (int i = 0; i < threads.length; i++) {
       ZoneRules[] own = found[i];
       threads[i] =
-          Suite.thread(
-              () -> {
-                for (int zone = 0; zone < zones.length; zone++) {
-                  ZoneRules rules = ZoneRulesProvider.getRules(zones[zone], false);
-                  arrived.incrementAndGet();
-                  while (arrived.get() < found.length * (zone + 1)) {
-                    Thread.yield();
-                  }
-                  own[zone] = rules;
-                }
-              });
+          Suite.thread(() -> {
+            for (int zone = 0; zone < zones.length; zone++) {
+              ZoneRules rules = ZoneRulesProvider.getRules(zones[zone], false);
+              arrived.incrementAndGet();
+              while (arrived.get() < found.length * (zone + 1)) {
+                Thread.yield();
+              }
+              own[zone] = rules;
+            }
+          });
       Cluster.startAt(threads[i], Cluster.node());
     }
     for (Thread thread : threads) {
@@ -353,11 +350,10 @@ public final class JdkStateCases {
 
   public static void forwardedCodeHasTheContextLoaderOfItsCaller() {
     WritableByteChannel channel = Channels.newChannel(new ServiceUser());
-    remotely(
-        () -> {
-          Thread.currentThread().setContextClassLoader(new ReportingLoader());
-          channel.write(ByteBuffer.allocate(1));
-        });
+    remotely(() -> {
+      Thread.currentThread().setContextClassLoader(new ReportingLoader());
+      channel.write(ByteBuffer.allocate(1));
+    });
     remotely(() -> channel.write(ByteBuffer.allocate(1)));
   }
 }

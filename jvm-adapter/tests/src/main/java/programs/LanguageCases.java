@@ -124,12 +124,11 @@ public final class LanguageCases {
     Predicate<String> filled = Predicate.not(String::isEmpty);
     Comparator<Point> order =
         Comparator.comparingInt(Point::x).thenComparing(Point::label).reversed();
-    remotely(
-        () ->
-            print(
-                composed.apply(3),
-                filled.test(""),
-                order.compare(new Point(1, 0, "a"), new Point(1, 0, "b"))));
+    remotely(() ->
+        print(
+            composed.apply(3),
+            filled.test(""),
+            order.compare(new Point(1, 0, "a"), new Point(1, 0, "b"))));
   }
 
   public static void lambdasWithMarkerInterfaces() {
@@ -172,13 +171,12 @@ public final class LanguageCases {
         compute(() -> Color.class.getEnumConstants()[2]) == Color.BLUE,
         compute(color::hashCode) == color.hashCode());
     print(
-        compute(
-            () ->
-                switch (color) {
-                  case RED -> 1;
-                  case GREEN -> 2;
-                  case BLUE -> 3;
-                }));
+        compute(() ->
+            switch (color) {
+              case RED -> 1;
+              case GREEN -> 2;
+              case BLUE -> 3;
+            }));
   }
 
   public static void enumsWithMutableState() {
@@ -237,17 +235,15 @@ public final class LanguageCases {
   public static void tryWithResources() {
     Account closes = new Account();
     Throwable e =
-        compute(
-            () ->
-                failure(
-                    () -> {
-                      try (java.io.Closeable resource =
-                          () -> {
-                            throw new IOException("close " + closes.deposit(1));
-                          }) {
-                        throw new AppException("body " + (resource != null), null, 0);
-                      }
-                    }));
+        compute(() ->
+            failure(() -> {
+              try (java.io.Closeable resource =
+                  () -> {
+                    throw new IOException("close " + closes.deposit(1));
+                  }) {
+                throw new AppException("body " + (resource != null), null, 0);
+              }
+            }));
     print(e, e.getSuppressed(), closes.balance);
   }
 

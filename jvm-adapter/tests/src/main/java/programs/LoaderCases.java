@@ -116,24 +116,22 @@ public final class LoaderCases {
     ReentrantLock lock = new ReentrantLock();
     ReentrantReadWriteLock table = new ReentrantReadWriteLock();
     ClassLoader loader =
-        loaderThatRuns(
-            () -> {
-              lock.lock();
-              lock.newCondition().awaitNanos(1);
-              table.readLock().lock();
-              print(lock.getHoldCount(), table.getReadHoldCount());
-            });
-    // The lock counts the holds of all but its first reader in a thread-local variable.
-    table.readLock().lock();
-    remotely(
-        () -> {
+        loaderThatRuns(() -> {
           lock.lock();
+          lock.newCondition().awaitNanos(1);
           table.readLock().lock();
-          remotely(table.readLock()::lock);
-          search(loader);
-          lock.unlock();
           print(lock.getHoldCount(), table.getReadHoldCount());
         });
+    // The lock counts the holds of all but its first reader in a thread-local variable.
+    table.readLock().lock();
+    remotely(() -> {
+      lock.lock();
+      table.readLock().lock();
+      remotely(table.readLock()::lock);
+      search(loader);
+      lock.unlock();
+      print(lock.getHoldCount(), table.getReadHoldCount());
+    });
   }
 
   /** The call passes through three JVMs if there are that many. */
@@ -141,12 +139,11 @@ public final class LoaderCases {
     ThreadLocal<String> trail = new ThreadLocal<>();
     ClassLoader inner = loaderThatRuns(() -> trail.set(trail.get() + " inner"));
     ClassLoader outer = compute(() -> loaderThatRuns(() -> search(inner)));
-    remotely(
-        () -> {
-          trail.set("caller");
-          search(outer);
-          print(trail.get());
-        });
+    remotely(() -> {
+      trail.set("caller");
+      search(outer);
+      print(trail.get());
+    });
   }
 
   public static void fieldsOfAClassThatIsLoadedLater() throws Exception {
@@ -160,13 +157,12 @@ public final class LoaderCases {
     Map<Object, String> names = new HashMap<>(Map.of(loader, "found"));
     Module module = loader.getUnnamedModule();
     Package expected = plugin.getClass().getPackage();
-    remotely(
-        () -> {
-          Class<?> type = plugin.getClass();
-          print(type.getClassLoader() == loader, names.get(loader), loader.getName());
-          print(loader.getParent().getName(), type.getModule() == module);
-          print(type.getPackage() == expected, loader.getDefinedPackage("programs") == expected);
-        });
+    remotely(() -> {
+      Class<?> type = plugin.getClass();
+      print(type.getClassLoader() == loader, names.get(loader), loader.getName());
+      print(loader.getParent().getName(), type.getModule() == module);
+      print(type.getPackage() == expected, loader.getDefinedPackage("programs") == expected);
+    });
   }
 
   public static void anotherThreadDefinesAClass() throws Exception {
@@ -247,15 +243,14 @@ public final class LoaderCases {
     Files.write(plugin, classFile(PLUGIN + "Counter"));
     URL location = root.toUri().toURL();
     try (URLClassLoader loader = new URLClassLoader(new URL[] {location}, null)) {
-      remotely(
-          () -> {
-            Supplier<?> counter = ServiceLoader.load(Supplier.class, loader).findFirst().get();
-            URL source = counter.getClass().getProtectionDomain().getCodeSource().getLocation();
-            print(counter.get(), source.equals(location), loader.getURLs().length);
-            try (InputStream in = loader.getResourceAsStream(root.relativize(service).toString())) {
-              print(new String(in.readAllBytes()));
-            }
-          });
+      remotely(() -> {
+        Supplier<?> counter = ServiceLoader.load(Supplier.class, loader).findFirst().get();
+        URL source = counter.getClass().getProtectionDomain().getCodeSource().getLocation();
+        print(counter.get(), source.equals(location), loader.getURLs().length);
+        try (InputStream in = loader.getResourceAsStream(root.relativize(service).toString())) {
+          print(new String(in.readAllBytes()));
+        }
+      });
     }
     try (var files = Files.walk(root)) {
       for (Path file : files.sorted((a, b) -> b.compareTo(a)).toList()) {
@@ -334,12 +329,11 @@ public final class LoaderCases {
             throw new ClassNotFoundException(name);
           }
         };
-    remotely(
-        () -> {
-          synchronized (requested) {
-            print(thrown(() -> loader.loadClass("Absent")), requested);
-          }
-        });
+    remotely(() -> {
+      synchronized (requested) {
+        print(thrown(() -> loader.loadClass("Absent")), requested);
+      }
+    });
   }
 
   public static void theMonitorOfTheSystemLoaderExcludes() {

@@ -72,24 +72,22 @@ public final class LoopCases {
     for (int row : new int[] {0, 1, 2, -1}) {
       int[] reached = new int[1];
       Throwable failure =
-          failure(
-              () -> {
-                for (int j = 0; j < 5; j++) {
-                  reached[0]++;
-                  grid[row][j] = j + 1;
-                }
-              });
+          failure(() -> {
+            for (int j = 0; j < 5; j++) {
+              reached[0]++;
+              grid[row][j] = j + 1;
+            }
+          });
       print(reached[0], failure instanceof NullPointerException ? "null" : failure.getMessage());
     }
     LoopCases last = compute(LoopCases::new);
     print(
         grid[0],
-        thrown(
-            () -> {
-              for (int j = 0; j < 2; j++) {
-                last.next.row[j]++;
-              }
-            }));
+        thrown(() -> {
+          for (int j = 0; j < 2; j++) {
+            last.next.row[j]++;
+          }
+        }));
   }
 
   public static void arrayIsSharedInTheMiddleOfALoop() {

@@ -133,13 +133,12 @@ public final class MonitorCases {
     Counter counter = new Counter();
     synchronized (counter) {
       synchronized (counter) {
-        spawn(
-            () -> {
-              synchronized (counter) {
-                counter.value = 1;
-                counter.notify();
-              }
-            });
+        spawn(() -> {
+          synchronized (counter) {
+            counter.value = 1;
+            counter.notify();
+          }
+        });
         while (counter.value == 0) {
           counter.wait();
         }
@@ -203,12 +202,11 @@ public final class MonitorCases {
             }
             return;
           }
-          until(
-              () -> {
-                synchronized (waiting) {
-                  return waiting.value == 4;
-                }
-              });
+          until(() -> {
+            synchronized (waiting) {
+              return waiting.value == 4;
+            }
+          });
           for (int i = 0; i < 4; i++) {
             synchronized (waiting) {
               waiting.notify();
@@ -231,12 +229,11 @@ public final class MonitorCases {
   public static void interruptedWaitReacquiresTheLock() throws Exception {
     Object lock = new Object();
     Thread thread =
-        spawn(
-            () -> {
-              synchronized (lock) {
-                print(thrown(lock::wait), Thread.holdsLock(lock), Thread.interrupted());
-              }
-            });
+        spawn(() -> {
+          synchronized (lock) {
+            print(thrown(lock::wait), Thread.holdsLock(lock), Thread.interrupted());
+          }
+        });
     Thread.sleep(20);
     thread.interrupt();
     thread.join();
@@ -264,13 +261,12 @@ public final class MonitorCases {
     Flags flags = new Flags();
     int[] payload = new int[3000];
     Thread reader =
-        spawn(
-            () -> {
-              while (!flags.ready) {
-                Thread.onSpinWait();
-              }
-              print(flags.data, payload[0], payload[2999]);
-            });
+        spawn(() -> {
+          while (!flags.ready) {
+            Thread.onSpinWait();
+          }
+          print(flags.data, payload[0], payload[2999]);
+        });
     Thread.sleep(20);
     Arrays.fill(payload, 7);
     flags.data = 42;
@@ -280,10 +276,9 @@ public final class MonitorCases {
 
   public static void staticVolatileStopsAHotLoop() throws Exception {
     Thread thread =
-        spawn(
-            () -> {
-              while (!Flags.stop) {}
-            });
+        spawn(() -> {
+          while (!Flags.stop) {}
+        });
     Thread.sleep(100);
     Flags.stop = true;
     thread.join();
@@ -346,18 +341,17 @@ public final class MonitorCases {
   public static void finalFieldsPublishedByARace() throws Exception {
     Flags flags = new Flags();
     Thread reader =
-        spawn(
-            () -> {
-              int broken = 0;
-              while (!flags.ready) {
-                Frozen seen = flags.racy;
-                if (seen != null && (seen.number == 0 || seen.table[1] != seen.number)) {
-                  broken++;
-                }
-                Thread.yield();
-              }
-              print(broken);
-            });
+        spawn(() -> {
+          int broken = 0;
+          while (!flags.ready) {
+            Frozen seen = flags.racy;
+            if (seen != null && (seen.number == 0 || seen.table[1] != seen.number)) {
+              broken++;
+            }
+            Thread.yield();
+          }
+          print(broken);
+        });
     for (int i = 1; i <= 200; i++) {
       flags.racy = new Frozen(i);
       LockSupport.parkNanos(100_000);

@@ -78,11 +78,8 @@ public final class NetworkCases {
   public static void interruptClosesAChannel() throws Exception {
     Pipe pipe = Pipe.open();
     Thread reader =
-        spawn(
-            () ->
-                print(
-                    thrown(() -> pipe.source().read(ByteBuffer.allocate(1))),
-                    Thread.interrupted()));
+        spawn(() ->
+            print(thrown(() -> pipe.source().read(ByteBuffer.allocate(1))), Thread.interrupted()));
     Thread.sleep(200);
     reader.interrupt();
     reader.join();
@@ -94,34 +91,32 @@ public final class NetworkCases {
     try (DatagramSocket receiver = compute(() -> new DatagramSocket(0, LOOPBACK));
         DatagramSocket sender = new DatagramSocket()) {
       DatagramPacket packet = new DatagramPacket(new byte[10], 10);
-      remotely(
-          () -> {
-            sender.send(new DatagramPacket(new byte[] {1, 2}, 2, receiver.getLocalSocketAddress()));
-            receiver.receive(packet);
-          });
+      remotely(() -> {
+        sender.send(new DatagramPacket(new byte[] {1, 2}, 2, receiver.getLocalSocketAddress()));
+        receiver.receive(packet);
+      });
       print(packet.getLength(), packet.getData());
     }
   }
 
   public static void selectorInAnotherJvm() throws Exception {
-    remotely(
-        () -> {
-          try (Selector selector = Selector.open();
-              ServerSocketChannel server = ServerSocketChannel.open()) {
-            server.bind(new InetSocketAddress(LOOPBACK, 0)).configureBlocking(false);
-            server.register(selector, SelectionKey.OP_ACCEPT, "listener");
-            try (SocketChannel client = SocketChannel.open(server.getLocalAddress())) {
-              print(selector.select(), selector.selectedKeys().iterator().next().attachment());
-              selector.selectedKeys().clear();
-              try (SocketChannel peer = server.accept()) {
-                peer.configureBlocking(false).register(selector, SelectionKey.OP_READ, "peer");
-                client.write(ByteBuffer.wrap(new byte[] {1, 2, 3}));
-                selector.select(key -> print(key.attachment(), key.channel() == peer));
-                print(peer.read(ByteBuffer.allocateDirect(10)), peer.read(ByteBuffer.allocate(1)));
-              }
-            }
+    remotely(() -> {
+      try (Selector selector = Selector.open();
+          ServerSocketChannel server = ServerSocketChannel.open()) {
+        server.bind(new InetSocketAddress(LOOPBACK, 0)).configureBlocking(false);
+        server.register(selector, SelectionKey.OP_ACCEPT, "listener");
+        try (SocketChannel client = SocketChannel.open(server.getLocalAddress())) {
+          print(selector.select(), selector.selectedKeys().iterator().next().attachment());
+          selector.selectedKeys().clear();
+          try (SocketChannel peer = server.accept()) {
+            peer.configureBlocking(false).register(selector, SelectionKey.OP_READ, "peer");
+            client.write(ByteBuffer.wrap(new byte[] {1, 2, 3}));
+            selector.select(key -> print(key.attachment(), key.channel() == peer));
+            print(peer.read(ByteBuffer.allocateDirect(10)), peer.read(ByteBuffer.allocate(1)));
           }
-        });
+        }
+      }
+    });
   }
 
   public static void selectorThreadRunsBesideItsSelector() throws Exception {
@@ -136,21 +131,20 @@ public final class NetworkCases {
   }
 
   public static void asynchronousSockets() throws Exception {
-    remotely(
-        () -> {
-          try (AsynchronousServerSocketChannel server = AsynchronousServerSocketChannel.open();
-              AsynchronousSocketChannel client = AsynchronousSocketChannel.open()) {
-            server.bind(new InetSocketAddress(LOOPBACK, 0));
-            Future<AsynchronousSocketChannel> accepted = server.accept();
-            client.connect(server.getLocalAddress()).get();
-            try (AsynchronousSocketChannel peer = accepted.get()) {
-              ByteBuffer buffer = ByteBuffer.allocate(10);
-              Future<Integer> read = peer.read(buffer);
-              client.write(ByteBuffer.wrap(new byte[] {4, 5})).get();
-              print(read.get(), buffer.get(1));
-            }
-          }
-        });
+    remotely(() -> {
+      try (AsynchronousServerSocketChannel server = AsynchronousServerSocketChannel.open();
+          AsynchronousSocketChannel client = AsynchronousSocketChannel.open()) {
+        server.bind(new InetSocketAddress(LOOPBACK, 0));
+        Future<AsynchronousSocketChannel> accepted = server.accept();
+        client.connect(server.getLocalAddress()).get();
+        try (AsynchronousSocketChannel peer = accepted.get()) {
+          ByteBuffer buffer = ByteBuffer.allocate(10);
+          Future<Integer> read = peer.read(buffer);
+          client.write(ByteBuffer.wrap(new byte[] {4, 5})).get();
+          print(read.get(), buffer.get(1));
+        }
+      }
+    });
   }
 
   /** The thread that runs a forwarded call submits the handler, and takes the pool's locks. */
@@ -173,13 +167,12 @@ public final class NetworkCases {
     try (ServerSocket server = new ServerSocket(0, 1, LOOPBACK);
         AsynchronousSocketChannel client = AsynchronousSocketChannel.open(group)) {
       client.connect(server.getLocalSocketAddress()).get();
-      remotely(
-          () -> {
-            for (int count = 1; count <= 5; count++) {
-              client.write(ByteBuffer.allocate(count), null, handler);
-              print(results.take());
-            }
-          });
+      remotely(() -> {
+        for (int count = 1; count <= 5; count++) {
+          client.write(ByteBuffer.allocate(count), null, handler);
+          print(results.take());
+        }
+      });
     }
     group.shutdownNow();
     print(group.awaitTermination(1, TimeUnit.MINUTES));
@@ -241,11 +234,10 @@ public final class NetworkCases {
     ReentrantLock lock = new ReentrantLock();
     try (Selector selector = Selector.open()) {
       pipe.source().configureBlocking(false).register(selector, SelectionKey.OP_READ);
-      remotely(
-          () -> {
-            lock.lock();
-            selector.select(key -> print(lock.isHeldByCurrentThread()));
-          });
+      remotely(() -> {
+        lock.lock();
+        selector.select(key -> print(lock.isHeldByCurrentThread()));
+      });
     }
   }
 
@@ -268,13 +260,11 @@ public final class NetworkCases {
   public static void httpFilterHasTheThreadLocalsOfItsWorker() throws Exception {
     ThreadLocal<String> trail = ThreadLocal.withInitial(() -> "initial");
     HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
-    server.setExecutor(
-        task ->
-            Suite.spawn(
-                () -> {
-                  trail.set("worker");
-                  task.run();
-                }));
+    server.setExecutor(task ->
+        Suite.spawn(() -> {
+          trail.set("worker");
+          task.run();
+        }));
     HttpHandler handler =
         exchange -> {
           print(trail.get());

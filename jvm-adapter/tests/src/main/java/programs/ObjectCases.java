@@ -98,18 +98,17 @@ public final class ObjectCases {
   public static void allFieldTypes() {
     Primitives p = compute(Primitives::new);
     print(p);
-    remotely(
-        () -> {
-          p.z = true;
-          p.b = -128;
-          p.c = 0xffff;
-          p.s = -32768;
-          p.i = Integer.MIN_VALUE;
-          p.j = Long.MAX_VALUE;
-          p.f = -0.0f;
-          p.d = Double.MIN_VALUE;
-          p.o = "text";
-        });
+    remotely(() -> {
+      p.z = true;
+      p.b = -128;
+      p.c = 0xffff;
+      p.s = -32768;
+      p.i = Integer.MIN_VALUE;
+      p.j = Long.MAX_VALUE;
+      p.f = -0.0f;
+      p.d = Double.MIN_VALUE;
+      p.o = "text";
+    });
     print(p);
     p.b--;
     p.c++;
@@ -192,14 +191,13 @@ public final class ObjectCases {
 
   public static void longChain() {
     Node head =
-        compute(
-            () -> {
-              Node list = null;
-              for (int i = 0; i < 50_000; i++) {
-                list = new Node(i, list);
-              }
-              return list;
-            });
+        compute(() -> {
+          Node list = null;
+          for (int i = 0; i < 50_000; i++) {
+            list = new Node(i, list);
+          }
+          return list;
+        });
     long sum = 0;
     for (Node node = head; node != null; node = node.next) {
       sum += node.value;
@@ -243,14 +241,13 @@ public final class ObjectCases {
     Node node = new Node(7, null);
     long offset = Long.parseLong("100");
     Base base =
-        compute(
-            () ->
-                new Base() {
-                  @Override
-                  String describe() {
-                    return "value " + (node.value++ + offset);
-                  }
-                });
+        compute(() ->
+            new Base() {
+              @Override
+              String describe() {
+                return "value " + (node.value++ + offset);
+              }
+            });
     print(base.seenByConstructor, base.describe(), node.value);
   }
 

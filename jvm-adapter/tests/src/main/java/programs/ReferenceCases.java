@@ -102,15 +102,14 @@ public final class ReferenceCases {
     Reference<Item> reference = new WeakReference<>(cell.value);
     CyclicBarrier barrier = new CyclicBarrier(2);
     Thread holder =
-        Suite.spawn(
-            () -> {
-              Item item = cell.value;
-              cell.value = null;
-              item.value++;
-              barrier.await();
-              barrier.await();
-              Reference.reachabilityFence(item);
-            });
+        Suite.spawn(() -> {
+          Item item = cell.value;
+          cell.value = null;
+          item.value++;
+          barrier.await();
+          barrier.await();
+          Reference.reachabilityFence(item);
+        });
     barrier.await();
     collectTwice();
     print(reference.get().value);
@@ -178,13 +177,12 @@ public final class ReferenceCases {
   public static void sharedWeakMapLosesOnlyItsDeadKeys() {
     Map<Item, Integer> map = Collections.synchronizedMap(new WeakHashMap<>());
     Cell<List<Item>> keys = new Cell<>(new ArrayList<>());
-    remotely(
-        () -> {
-          for (int i = 0; i < 100; i++) {
-            keys.value.add(new Item());
-            map.put(keys.value.get(i), i);
-          }
-        });
+    remotely(() -> {
+      for (int i = 0; i < 100; i++) {
+        keys.value.add(new Item());
+        map.put(keys.value.get(i), i);
+      }
+    });
     print(keys.value.stream().mapToInt(map::get).sum());
     keys.value.subList(10, 100).clear();
     collectTwice();
@@ -200,16 +198,15 @@ public final class ReferenceCases {
     Cell<Boolean> isDone = new Cell<>(false);
     Cell<Integer> result = new Cell<>(null);
     Thread busy =
-        Suite.thread(
-            () -> {
-              Item own = counter.value;
-              int count = own.value;
-              while (!isDone.value) {
-                own.value++;
-                count++;
-              }
-              result.value = count;
-            });
+        Suite.thread(() -> {
+          Item own = counter.value;
+          int count = own.value;
+          while (!isDone.value) {
+            own.value++;
+            count++;
+          }
+          result.value = count;
+        });
     Cluster.startAt(busy, Cluster.node());
     shared(counter);
     Cell<Item> cell = shared(new Cell<>(new Item()));
@@ -313,11 +310,10 @@ public final class ReferenceCases {
     Semaphore cleaned = new Semaphore(0);
     Cell<Object> cell = new Cell<>(null);
     Cleaner cleaner = Cleaner.create();
-    remotely(
-        () -> {
-          cell.value = new Unshared();
-          cleaner.register(cell.value, cleaned::release);
-        });
+    remotely(() -> {
+      cell.value = new Unshared();
+      cleaner.register(cell.value, cleaned::release);
+    });
     cell.value = null;
     System.gc();
     print(cleaned.tryAcquire(PATIENCE_MILLIS, TimeUnit.MILLISECONDS));
@@ -417,17 +413,16 @@ public final class ReferenceCases {
     AtomicInteger collections = new AtomicInteger();
     CountDownLatch isReady = new CountDownLatch(1);
     Thread reviver =
-        Suite.spawn(
-            () -> {
-              List<Reference<Item>> own = new ArrayList<>();
-              items.value.forEach(item -> own.add(new WeakReference<>(item)));
-              items.value = null;
-              isReady.countDown();
-              for (int i = 0; i < count && collections.get() < 3; i++) {
-                revived[i] = own.get(i).get();
-                TimeUnit.MICROSECONDS.sleep(500);
-              }
-            });
+        Suite.spawn(() -> {
+          List<Reference<Item>> own = new ArrayList<>();
+          items.value.forEach(item -> own.add(new WeakReference<>(item)));
+          items.value = null;
+          isReady.countDown();
+          for (int i = 0; i < count && collections.get() < 3; i++) {
+            revived[i] = own.get(i).get();
+            TimeUnit.MICROSECONDS.sleep(500);
+          }
+        });
     isReady.await();
     while (collections.get() < 3) {
       System.gc();

@@ -231,13 +231,12 @@ public final class ReflectionCases {
     LOOKUP.findSetter(Target.class, "real", double.class).invoke(target, 2.5);
     LOOKUP.findStaticSetter(Target.class, "total", long.class).invoke(9L);
     MethodHandles.arrayElementSetter(int[].class).invoke(amounts, 0, 50);
-    remotely(
-        () ->
-            print(
-                target.real,
-                Target.total,
-                amounts[0],
-                LOOKUP.unreflectGetter(field("number")).invoke(target)));
+    remotely(() ->
+        print(
+            target.real,
+            Target.total,
+            amounts[0],
+            LOOKUP.unreflectGetter(field("number")).invoke(target)));
   }
 
   public static void methodsOfArrayClasses() {
@@ -262,22 +261,18 @@ public final class ReflectionCases {
   /** Dynamic languages make all their calls in these ways. */
   public static void indirectCallsOfTheJvmsOwnMethods() throws Throwable {
     callOwnMethods(Method::invoke);
-    callOwnMethods(
-        (method, receiver, arguments) -> {
-          MethodHandle handle = compute(() -> LOOKUP.unreflect(method));
-          return (receiver == null ? handle : handle.bindTo(receiver))
-              .invokeWithArguments(arguments);
-        });
-    callOwnMethods(
-        (method, receiver, arguments) -> {
-          MethodType type =
-              MethodType.methodType(method.getReturnType(), method.getParameterTypes());
-          MethodHandle handle =
-              receiver == null
-                  ? LOOKUP.findStatic(method.getDeclaringClass(), method.getName(), type)
-                  : LOOKUP.bind(receiver, method.getName(), type);
-          return handle.invokeWithArguments(arguments);
-        });
+    callOwnMethods((method, receiver, arguments) -> {
+      MethodHandle handle = compute(() -> LOOKUP.unreflect(method));
+      return (receiver == null ? handle : handle.bindTo(receiver)).invokeWithArguments(arguments);
+    });
+    callOwnMethods((method, receiver, arguments) -> {
+      MethodType type = MethodType.methodType(method.getReturnType(), method.getParameterTypes());
+      MethodHandle handle =
+          receiver == null
+              ? LOOKUP.findStatic(method.getDeclaringClass(), method.getName(), type)
+              : LOOKUP.bind(receiver, method.getName(), type);
+      return handle.invokeWithArguments(arguments);
+    });
     Method wait = Object.class.getMethod("wait", long.class);
     print(
         thrown(() -> wait.invoke(null, 1)),
@@ -293,22 +288,20 @@ public final class ReflectionCases {
     Method set = Array.class.getMethod("set", Object.class, int.class, Object.class);
     int[] copied = new int[2];
     int[] assigned = new int[1];
-    remotely(
-        () -> {
-          caller.call(copy, null, new int[] {1, 2}, 0, copied, 0, 2);
-          caller.call(set, null, assigned, 0, 3);
-        });
+    remotely(() -> {
+      caller.call(copy, null, new int[] {1, 2}, 0, copied, 0, 2);
+      caller.call(set, null, assigned, 0, 3);
+    });
     print(copied, assigned);
 
     List<String> lock = new ArrayList<>();
     synchronized (lock) {
-      Suite.spawn(
-          () -> {
-            synchronized (lock) {
-              lock.add("notified");
-              caller.call(Object.class.getMethod("notifyAll"), lock);
-            }
-          });
+      Suite.spawn(() -> {
+        synchronized (lock) {
+          lock.add("notified");
+          caller.call(Object.class.getMethod("notifyAll"), lock);
+        }
+      });
       while (lock.isEmpty()) {
         caller.call(Object.class.getMethod("wait"), lock);
       }

@@ -164,12 +164,11 @@ public final class SetupCases {
   public static void blockerOfAThreadElsewhere() throws Exception {
     Object blocker = new Object();
     Thread thread =
-        Suite.spawn(
-            () -> {
-              while (!Thread.interrupted()) {
-                LockSupport.park(blocker);
-              }
-            });
+        Suite.spawn(() -> {
+          while (!Thread.interrupted()) {
+            LockSupport.park(blocker);
+          }
+        });
     Suite.until(() -> LockSupport.getBlocker(thread) == blocker);
     thread.interrupt();
     thread.join();
@@ -242,10 +241,9 @@ public final class SetupCases {
   /** The last handler stays, so that the shutdown hook closes it. */
   public static void loggingConfiguration() throws Exception {
     String configuration = "handlers=" + Printer.class.getName() + "\n.level=WARNING\na.level=FINE";
-    remotely(
-        () ->
-            LogManager.getLogManager()
-                .readConfiguration(new ByteArrayInputStream(configuration.getBytes(UTF_8))));
+    remotely(() ->
+        LogManager.getLogManager()
+            .readConfiguration(new ByteArrayInputStream(configuration.getBytes(UTF_8))));
     Logger child = Logger.getLogger("a.b");
     for (int i = 0; i < 3; i++) {
       child.fine("from main");
@@ -268,12 +266,11 @@ public final class SetupCases {
     System.class
         .getMethod("setProperty", String.class, String.class)
         .invoke(null, "setup.set", "4");
-    remotely(
-        () -> {
-          for (String key : List.of("put", "loaded", "removed", "set")) {
-            print(key, System.getProperty("setup." + key));
-          }
-        });
+    remotely(() -> {
+      for (String key : List.of("put", "loaded", "removed", "set")) {
+        print(key, System.getProperty("setup." + key));
+      }
+    });
     print(
         System.getProperty("setup.removed"),
         compute(System::getProperties) == System.getProperties());

@@ -47,15 +47,14 @@ public final class StaticCases {
   }
 
   public static void allTypes() {
-    remotely(
-        () -> {
-          flag = true;
-          small = -5;
-          letter = 'q';
-          wide = 1L << 50;
-          real = 0.25;
-          reference = new int[] {1};
-        });
+    remotely(() -> {
+      flag = true;
+      small = -5;
+      letter = 'q';
+      wide = 1L << 50;
+      real = 0.25;
+      reference = new int[] {1};
+    });
     print(flag, small, letter, wide, real, reference);
     wide++;
     print(compute(() -> wide));

@@ -64,12 +64,11 @@ public final class StoreCases {
   /** Reads the cell after an edge from the thread that has written it, which then only spins. */
   private static void handOver(String name, Cell cell, Action release, Source<Boolean> acquire) {
     Thread writer =
-        spawn(
-            () -> {
-              cell.churn();
-              release.run();
-              cell.spinUntilRead();
-            });
+        spawn(() -> {
+          cell.churn();
+          release.run();
+          cell.spinUntilRead();
+        });
     Suite.until(acquire);
     print(name, cell.value);
     cell.isRead = true;
@@ -130,12 +129,11 @@ public final class StoreCases {
     Pipe pipe = Pipe.open();
     Cell cell = new Cell();
     Thread reader =
-        spawn(
-            () -> {
-              pipe.source().read(ByteBuffer.allocate(1));
-              print(cell.value);
-              cell.isRead = true;
-            });
+        spawn(() -> {
+          pipe.source().read(ByteBuffer.allocate(1));
+          print(cell.value);
+          cell.isRead = true;
+        });
     cell.churn();
     pipe.sink().write(ByteBuffer.allocate(1));
     cell.spinUntilRead();
@@ -146,12 +144,11 @@ public final class StoreCases {
     int[][] latest = new int[1][];
     Cell other = new Cell();
     Thread writer =
-        spawn(
-            () -> {
-              while (!other.isRead) {
-                other.value = new Value(1);
-              }
-            });
+        spawn(() -> {
+          while (!other.isRead) {
+            other.value = new Value(1);
+          }
+        });
     for (int i = 0; i < STORES; i++) {
       latest[0] = new int[8];
       scratch = new Value(i);
@@ -189,12 +186,11 @@ public final class StoreCases {
   public static void aRacingLoadSeesTheLastStoreOfAnIdleWriter() {
     Cell cell = new Cell();
     Thread writer =
-        spawn(
-            () -> {
-              cell.churn();
-              cell.plainFlag = true;
-              cell.spinUntilRead();
-            });
+        spawn(() -> {
+          cell.churn();
+          cell.plainFlag = true;
+          cell.spinUntilRead();
+        });
     Suite.until(() -> cell.plainFlag);
     print(cell.value);
     cell.isRead = true;
@@ -205,14 +201,13 @@ public final class StoreCases {
   public static void aPlainFlagIsFollowedByTheValue() {
     Cell cell = new Cell();
     Thread writer =
-        spawn(
-            () -> {
-              cell.churn();
-              cell.plainFlag = true;
-              while (!cell.isRead) {
-                scratch = new Value(0);
-              }
-            });
+        spawn(() -> {
+          cell.churn();
+          cell.plainFlag = true;
+          while (!cell.isRead) {
+            scratch = new Value(0);
+          }
+        });
     Suite.until(() -> cell.plainFlag);
     print(cell.value);
     cell.isRead = true;
@@ -223,54 +218,52 @@ public final class StoreCases {
     Cell cell = new Cell();
     Value[] array = new Value[4];
     Value[] other = new Value[4];
-    remotely(
-        () -> {
-          VarHandle field = MethodHandles.lookup().findVarHandle(Cell.class, "value", Value.class);
-          int wrong = 0;
-          for (int i = 0; i < STORES; i++) {
-            Value value = i % 7 == 0 ? null : new Value(i);
-            cell.value = value;
-            array[i % 4] = value;
-            scratch = value;
-            wrong += cell.value == value && array[i % 4] == value && scratch == value ? 0 : 1;
-            if (i % 10_000 == 9_999) {
-              wrong += cell.copy().value == value && array.clone()[3] == value ? 0 : 1;
-              wrong += Cell.class.getField("value").get(cell) == value ? 0 : 1;
-              wrong += field.getVolatile(cell) == value ? 0 : 1;
-            }
-            if (i % 60_000 == 19_999) {
-              System.arraycopy(array, 0, other, 0, 4);
-              wrong += Arrays.equals(array, other) ? 0 : 1;
-            } else if (i % 60_000 == 39_999) {
-              System.arraycopy(other, 0, array, 0, 4);
-              wrong += Arrays.equals(array, other) && array[3] != value ? 0 : 1;
-            } else if (i % 60_000 == 59_999) {
-              wrong += field.compareAndSet(cell, value, new Value(0)) ? 0 : 1;
-            }
-          }
-          print(wrong);
-        });
+    remotely(() -> {
+      VarHandle field = MethodHandles.lookup().findVarHandle(Cell.class, "value", Value.class);
+      int wrong = 0;
+      for (int i = 0; i < STORES; i++) {
+        Value value = i % 7 == 0 ? null : new Value(i);
+        cell.value = value;
+        array[i % 4] = value;
+        scratch = value;
+        wrong += cell.value == value && array[i % 4] == value && scratch == value ? 0 : 1;
+        if (i % 10_000 == 9_999) {
+          wrong += cell.copy().value == value && array.clone()[3] == value ? 0 : 1;
+          wrong += Cell.class.getField("value").get(cell) == value ? 0 : 1;
+          wrong += field.getVolatile(cell) == value ? 0 : 1;
+        }
+        if (i % 60_000 == 19_999) {
+          System.arraycopy(array, 0, other, 0, 4);
+          wrong += Arrays.equals(array, other) ? 0 : 1;
+        } else if (i % 60_000 == 39_999) {
+          System.arraycopy(other, 0, array, 0, 4);
+          wrong += Arrays.equals(array, other) && array[3] != value ? 0 : 1;
+        } else if (i % 60_000 == 59_999) {
+          wrong += field.compareAndSet(cell, value, new Value(0)) ? 0 : 1;
+        }
+      }
+      print(wrong);
+    });
     print(cell.value, array, scratch);
   }
 
   public static void collectionsOfATaskKeepTheirContents() {
     Map<Integer, Long> counts = new HashMap<>();
     ArrayDeque<String> recent = new ArrayDeque<>();
-    remotely(
-        () -> {
-          Random random = new Random(1);
-          for (int i = 0; i < STORES; i++) {
-            int key = random.nextInt(3000);
-            counts.merge(key, 1000L, Long::sum);
-            if (i % 100 == 0) {
-              counts.remove(key + 1);
-            }
-            recent.add("key " + key);
-            if (recent.size() > 5) {
-              recent.poll();
-            }
-          }
-        });
+    remotely(() -> {
+      Random random = new Random(1);
+      for (int i = 0; i < STORES; i++) {
+        int key = random.nextInt(3000);
+        counts.merge(key, 1000L, Long::sum);
+        if (i % 100 == 0) {
+          counts.remove(key + 1);
+        }
+        recent.add("key " + key);
+        if (recent.size() > 5) {
+          recent.poll();
+        }
+      }
+    });
     print(counts.size(), counts.hashCode(), recent);
   }
 

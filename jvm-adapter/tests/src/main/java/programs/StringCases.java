@@ -153,11 +153,8 @@ public final class StringCases {
 
   public static void allBoxes() {
     Object[] boxes =
-        compute(
-            () ->
-                new Object[] {
-                  true, (byte) -1, 'c', (short) -300, 70_000, 1L << 40, 1.5f, Double.NaN
-                });
+        compute(() ->
+            new Object[] {true, (byte) -1, 'c', (short) -300, 70_000, 1L << 40, 1.5f, Double.NaN});
     for (Object box : boxes) {
       print(box.getClass(), box, box.hashCode(), compute(() -> box).equals(box));
     }

@@ -108,15 +108,14 @@ public final class Suite {
   public static <T> T compute(Source<T> source) {
     Outcome<T> outcome = new Outcome<>();
     Thread thread =
-        new Thread(
-            () -> {
-              try {
-                reportPid("threads");
-                outcome.value = source.get();
-              } catch (Throwable e) {
-                outcome.failure = e;
-              }
-            });
+        new Thread(() -> {
+          try {
+            reportPid("threads");
+            outcome.value = source.get();
+          } catch (Throwable e) {
+            outcome.failure = e;
+          }
+        });
     join(start(thread));
     if (outcome.failure != null) {
       throw rethrow(outcome.failure);
@@ -126,11 +125,10 @@ public final class Suite {
 
   /** Runs an action on a new thread, in another process if there is one, and waits for it. */
   public static void remotely(Action action) {
-    compute(
-        () -> {
-          action.run();
-          return null;
-        });
+    compute(() -> {
+      action.run();
+      return null;
+    });
   }
 
   /** Runs a worker on {@code count} concurrent threads and waits for them. */
@@ -148,16 +146,15 @@ public final class Suite {
 
   /** Creates a thread that prints the exception that its action throws. */
   public static Thread thread(Action action) {
-    return new Thread(
-        () -> {
-          try {
-            reportPid("threads");
-            action.run();
-          } catch (Throwable e) {
-            print("FAILED", e);
-            e.printStackTrace();
-          }
-        });
+    return new Thread(() -> {
+      try {
+        reportPid("threads");
+        action.run();
+      } catch (Throwable e) {
+        print("FAILED", e);
+        e.printStackTrace();
+      }
+    });
   }
 
   /** Starts a thread in another process, if there is one. */

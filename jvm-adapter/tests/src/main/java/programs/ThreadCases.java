@@ -97,16 +97,15 @@ public final class ThreadCases {
 
   public static void attributes() throws Exception {
     Thread thread =
-        thread(
-            () -> {
-              Thread self = Thread.currentThread();
-              print(
-                  self.getName(),
-                  self.isDaemon(),
-                  self.getPriority(),
-                  compute(() -> Thread.currentThread().isDaemon()));
-              self.setName("renamed");
-            });
+        thread(() -> {
+          Thread self = Thread.currentThread();
+          print(
+              self.getName(),
+              self.isDaemon(),
+              self.getPriority(),
+              compute(() -> Thread.currentThread().isDaemon()));
+          self.setName("renamed");
+        });
     thread.setName("worker");
     thread.setDaemon(true);
     thread.setPriority(3);
@@ -198,13 +197,12 @@ public final class ThreadCases {
 
   public static void interruptFlag() throws Exception {
     Thread thread =
-        spawn(
-            () -> {
-              while (!Thread.currentThread().isInterrupted()) {
-                Thread.yield();
-              }
-              print(Thread.interrupted(), Thread.interrupted());
-            });
+        spawn(() -> {
+          while (!Thread.currentThread().isInterrupted()) {
+            Thread.yield();
+          }
+          print(Thread.interrupted(), Thread.interrupted());
+        });
     remotely(thread::interrupt);
     thread.join();
   }
@@ -213,13 +211,12 @@ public final class ThreadCases {
     Semaphore gate = new Semaphore(0);
     AtomicBoolean done = new AtomicBoolean();
     Thread thread =
-        spawn(
-            () -> {
-              gate.release();
-              while (!done.get()) {
-                Thread.yield();
-              }
-            });
+        spawn(() -> {
+          gate.release();
+          while (!done.get()) {
+            Thread.yield();
+          }
+        });
     gate.acquire();
     thread.interrupt();
     print(thread.isInterrupted());
@@ -230,11 +227,10 @@ public final class ThreadCases {
   public static void interruptMainThread() throws Exception {
     Thread main = Thread.currentThread();
     Thread thread =
-        spawn(
-            () -> {
-              Thread.sleep(30);
-              main.interrupt();
-            });
+        spawn(() -> {
+          Thread.sleep(30);
+          main.interrupt();
+        });
     print(thrown(() -> Thread.sleep(60_000)));
     thread.join();
   }
@@ -268,10 +264,9 @@ public final class ThreadCases {
   public static void uncaughtExceptionHandler() throws Exception {
     RuntimeException exception = new IllegalStateException("uncaught");
     Thread thread =
-        new Thread(
-            () -> {
-              throw exception;
-            });
+        new Thread(() -> {
+          throw exception;
+        });
     thread.setUncaughtExceptionHandler(
         (t, e) -> print(t == thread, e == exception, Thread.currentThread() == thread));
     start(thread).join();
@@ -290,10 +285,8 @@ public final class ThreadCases {
 
   public static void contextClassLoader() {
     print(
-        compute(
-            () ->
-                Thread.currentThread().getContextClassLoader()
-                    == ThreadCases.class.getClassLoader()));
+        compute(() ->
+            Thread.currentThread().getContextClassLoader() == ThreadCases.class.getClassLoader()));
   }
 
   public static void systemProperties() {
@@ -305,12 +298,11 @@ public final class ThreadCases {
   public static void parkAndUnpark() throws Exception {
     AtomicBoolean released = new AtomicBoolean();
     Thread thread =
-        spawn(
-            () -> {
-              while (!released.get()) {
-                LockSupport.park();
-              }
-            });
+        spawn(() -> {
+          while (!released.get()) {
+            LockSupport.park();
+          }
+        });
     Thread.sleep(20);
     released.set(true);
     LockSupport.unpark(thread);

@@ -22,11 +22,10 @@ public final class BlockedSubclass {
 
   private static Thread handOut(Object instance) {
     Thread user =
-        Suite.spawn(
-            () -> {
-              instance.hashCode();
-              MAY_END.countDown();
-            });
+        Suite.spawn(() -> {
+          instance.hashCode();
+          MAY_END.countDown();
+        });
     Suite.failure(MAY_END::await);
     return user;
   }

@@ -38,11 +38,10 @@ public final class ClusterApi {
       for (int i = 0; i < seen.length; i++) {
         int index = i;
         Thread thread =
-            thread(
-                () -> {
-                  seen[index] = Cluster.node();
-                  pids.add(pid());
-                });
+            thread(() -> {
+              seen[index] = Cluster.node();
+              pids.add(pid());
+            });
         Cluster.startAt(thread, node);
         thread.join();
       }

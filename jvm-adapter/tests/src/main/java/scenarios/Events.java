@@ -57,12 +57,11 @@ public final class Events {
     Subscription own = Cluster.subscribe(replies);
     Subscription theirs = Cluster.callAt(last(), () -> Cluster.subscribe(data));
     Thread echo =
-        thread(
-            () -> {
-              while (theirs.take().payload().length > 0) {
-                Cluster.send(replies, bytes("" + data[50_000]));
-              }
-            });
+        thread(() -> {
+          while (theirs.take().payload().length > 0) {
+            Cluster.send(replies, bytes("" + data[50_000]));
+          }
+        });
     Cluster.startAt(echo, last());
     int fresh = 0;
     for (int value = 1; value <= 50; value++) {
@@ -93,12 +92,11 @@ public final class Events {
     }
     List<Subscription> all = new ArrayList<>();
     Throwable refusal =
-        failure(
-            () -> {
-              while (true) {
-                all.add(Cluster.subscribe(topic));
-              }
-            });
+        failure(() -> {
+          while (true) {
+            all.add(Cluster.subscribe(topic));
+          }
+        });
     all.forEach(Subscription::close);
     print(refusal.getMessage().startsWith("too many subscriptions"), thrown(all.get(0)::take));
   }
@@ -113,14 +111,13 @@ public final class Events {
           };
       Callable<Integer> update =
           () ->
-              Cluster.atomically(
-                  () -> {
-                    Cluster.send(cell, bytes("first"));
-                    failure(() -> Cluster.atomically(aborted));
-                    Cluster.atomically(() -> Cluster.send(cell, bytes("nested")));
-                    cell.set(1);
-                    return 0;
-                  });
+              Cluster.atomically(() -> {
+                Cluster.send(cell, bytes("first"));
+                failure(() -> Cluster.atomically(aborted));
+                Cluster.atomically(() -> Cluster.send(cell, bytes("nested")));
+                cell.set(1);
+                return 0;
+              });
       failure(() -> Cluster.atomically(aborted));
       Cluster.callAt(last(), update);
       print(drain(subscription), cell.get());

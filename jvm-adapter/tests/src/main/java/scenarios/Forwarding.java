@@ -59,68 +59,64 @@ public final class Forwarding {
   /** Asks after each read what is available, as the JDK's readers do. */
   public static void pollingReaders() throws Exception {
     Path path = Files.write(DIRECTORY.resolve("polled"), new byte[200_000]);
-    remotely(
-        () -> {
-          try (InputStream stream = new FileInputStream(path.toFile());
-              InputStream ofChannel = Files.newInputStream(path)) {
-            for (InputStream in : List.of(stream, ofChannel)) {
-              int reads = 0;
-              while (in.available() > 0 && in.read(new byte[10]) > 0) {
-                reads++;
-              }
-              print(reads);
-            }
+    remotely(() -> {
+      try (InputStream stream = new FileInputStream(path.toFile());
+          InputStream ofChannel = Files.newInputStream(path)) {
+        for (InputStream in : List.of(stream, ofChannel)) {
+          int reads = 0;
+          while (in.available() > 0 && in.read(new byte[10]) > 0) {
+            reads++;
           }
-        });
+          print(reads);
+        }
+      }
+    });
   }
 
   /** Asks after each read for the position, as a program does that shows its progress. */
   public static void readerWithProgress() throws Exception {
     Path path = Files.write(DIRECTORY.resolve("progress"), new byte[200_000]);
-    remotely(
-        () -> {
-          try (FileInputStream in = new FileInputStream(path.toFile())) {
-            int reads = 0;
-            while (in.read(new byte[10]) > 0 && in.getChannel().position() == 10 * (reads + 1)) {
-              reads++;
-            }
-            print(reads);
-          }
-        });
+    remotely(() -> {
+      try (FileInputStream in = new FileInputStream(path.toFile())) {
+        int reads = 0;
+        while (in.read(new byte[10]) > 0 && in.getChannel().position() == 10 * (reads + 1)) {
+          reads++;
+        }
+        print(reads);
+      }
+    });
   }
 
   /** A reader whose buffers divide the window is often at its very end. */
   public static void readerAtEndOfWindow() throws Exception {
     Path path = Files.write(DIRECTORY.resolve("consumed"), new byte[40]);
-    remotely(
-        () -> {
-          try (FileInputStream in = new FileInputStream(path.toFile())) {
-            long sum = 0;
-            for (int i = 0; i < 4; i++) {
-              in.getChannel().position();
-              in.read(new byte[10]);
-            }
-            for (int i = 0; i < 20_000; i++) {
-              sum += in.getChannel().position();
-            }
-            print(sum);
-          }
-        });
+    remotely(() -> {
+      try (FileInputStream in = new FileInputStream(path.toFile())) {
+        long sum = 0;
+        for (int i = 0; i < 4; i++) {
+          in.getChannel().position();
+          in.read(new byte[10]);
+        }
+        for (int i = 0; i < 20_000; i++) {
+          sum += in.getChannel().position();
+        }
+        print(sum);
+      }
+    });
   }
 
   /** The encoders and decoders of images seek in their scratch files all the time. */
   public static void seekingImageStream() {
-    remotely(
-        () -> {
-          ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-          try (ImageOutputStream out = new FileCacheImageOutputStream(bytes, null)) {
-            for (int i = 0; i < 20_000; i++) {
-              out.seek(i);
-              out.write(i);
-            }
-          }
-          print(bytes.size(), bytes.toByteArray()[259]);
-        });
+    remotely(() -> {
+      ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+      try (ImageOutputStream out = new FileCacheImageOutputStream(bytes, null)) {
+        for (int i = 0; i < 20_000; i++) {
+          out.seek(i);
+          out.write(i);
+        }
+      }
+      print(bytes.size(), bytes.toByteArray()[259]);
+    });
   }
 
   /** While rank 0 is stopped, the daemon drops the requests that do not fit its queue. */
@@ -132,30 +128,28 @@ public final class Forwarding {
     String pause = "sleep 1; kill -STOP $0; sleep 2; kill -CONT $0";
     ProcessBuilder stopper = new ProcessBuilder("sh", "-c", pause, "" + Suite.pid());
     Thread writing =
-        Suite.spawn(
-            () -> {
-              // Calls that wait for each other need a connection each, which the writes then reuse.
-              CountDownLatch calls = new CountDownLatch(writers);
-              CyclicBarrier ready = new CyclicBarrier(writers, () -> startAndWait(stopper));
-              Thread[] threads = new Thread[writers];
-              for (int i = 0; i < writers; i++) {
-                threads[i] =
-                    Suite.thread(
-                        () -> {
-                          Cluster.callAt(0, () -> meet(calls));
-                          pipe.sink().write(ByteBuffer.allocate(bytes));
-                          ready.await();
-                          for (int write = 1; write < writes; write++) {
-                            pipe.sink().write(ByteBuffer.allocate(bytes));
-                          }
-                        });
-                Cluster.startAt(threads[i], Cluster.node());
-              }
-              for (Thread thread : threads) {
-                thread.join();
-              }
-              pipe.sink().close();
-            });
+        Suite.spawn(() -> {
+          // Calls that wait for each other need a connection each, which the writes then reuse.
+          CountDownLatch calls = new CountDownLatch(writers);
+          CyclicBarrier ready = new CyclicBarrier(writers, () -> startAndWait(stopper));
+          Thread[] threads = new Thread[writers];
+          for (int i = 0; i < writers; i++) {
+            threads[i] =
+                Suite.thread(() -> {
+                  Cluster.callAt(0, () -> meet(calls));
+                  pipe.sink().write(ByteBuffer.allocate(bytes));
+                  ready.await();
+                  for (int write = 1; write < writes; write++) {
+                    pipe.sink().write(ByteBuffer.allocate(bytes));
+                  }
+                });
+            Cluster.startAt(threads[i], Cluster.node());
+          }
+          for (Thread thread : threads) {
+            thread.join();
+          }
+          pipe.sink().close();
+        });
     print(Channels.newInputStream(pipe.source()).readAllBytes().length / bytes);
     writing.join();
   }

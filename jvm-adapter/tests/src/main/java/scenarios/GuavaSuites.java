@@ -237,10 +237,9 @@ public final class GuavaSuites {
             Collections.list(result.failures()).stream(),
             Collections.list(result.errors()).stream())
         .limit(5)
-        .forEach(
-            problem -> {
-              print("FAILED", problem);
-              problem.thrownException().printStackTrace();
-            });
+        .forEach(problem -> {
+          print("FAILED", problem);
+          problem.thrownException().printStackTrace();
+        });
   }
 }

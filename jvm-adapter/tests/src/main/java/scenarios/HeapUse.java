@@ -210,12 +210,11 @@ public final class HeapUse {
     // After this, the other JVM expects the entries of maps to be read.
     Suite.remotely(() -> map.put(-1, -1));
     print(map);
-    Suite.remotely(
-        () -> {
-          for (int i = 0; i < 500_000; i++) {
-            map.put(i, i);
-          }
-        });
+    Suite.remotely(() -> {
+      for (int i = 0; i < 500_000; i++) {
+        map.put(i, i);
+      }
+    });
     print(map.size());
   }
 
@@ -291,12 +290,11 @@ public final class HeapUse {
   public static void requestsBesideABusyThread() throws Exception {
     long[] state = {1};
     Thread busy =
-        new Thread(
-            () -> {
-              for (long x = state[0]; x != 0; x = x * 31 | 1) {
-                state[0] = x;
-              }
-            });
+        new Thread(() -> {
+          for (long x = state[0]; x != 0; x = x * 31 | 1) {
+            state[0] = x;
+          }
+        });
     busy.setDaemon(true);
     Cluster.startAt(busy, Cluster.node());
     serve(request -> {}, request -> {});
@@ -433,16 +431,15 @@ public final class HeapUse {
   public static void volatileStoreWithoutRoom() throws Exception {
     Object[] slots = sharedSlots();
     Flag flag = new Flag();
-    Suite.spawn(
-        () -> {
-          try {
-            while (true) {
-              flag.isSet = true;
-            }
-          } catch (OutOfMemoryError e) {
-            Runtime.getRuntime().halt(1);
-          }
-        });
+    Suite.spawn(() -> {
+      try {
+        while (true) {
+          flag.isSet = true;
+        }
+      } catch (OutOfMemoryError e) {
+        Runtime.getRuntime().halt(1);
+      }
+    });
     Suite.until(() -> flag.isSet);
     overfill(slots);
     while (true) {

@@ -33,12 +33,11 @@ public final class Libraries {
     }
     print(compute(() -> DijkstraShortestPath.findPathBetween(graph, "v0", "v99").getWeight()));
     DefaultWeightedEdge shortcut =
-        compute(
-            () -> {
-              graph.removeVertex("v50");
-              graph.addVertex("island");
-              return graph.addEdge("v2", "v97");
-            });
+        compute(() -> {
+          graph.removeVertex("v50");
+          graph.addVertex("island");
+          return graph.addEdge("v2", "v97");
+        });
     graph.setEdgeWeight(shortcut, 0.5);
     var path = compute(() -> DijkstraShortestPath.findPathBetween(graph, "v0", "v99"));
     print(path.getVertexList(), path.getWeight(), path.getEdgeList().get(2) == shortcut);

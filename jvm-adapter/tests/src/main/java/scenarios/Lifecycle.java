@@ -35,12 +35,11 @@ public final class Lifecycle {
     Runtime.getRuntime()
         .addShutdownHook(new Thread(() -> System.out.println("hook sees " + state[0])));
     spawn(() -> Thread.sleep(Long.MAX_VALUE));
-    remotely(
-        () -> {
-          state[0] = 2;
-          System.out.print("exiting; ");
-          System.exit(42);
-        });
+    remotely(() -> {
+      state[0] = 2;
+      System.out.print("exiting; ");
+      System.exit(42);
+    });
     System.out.println("FAILED: exit returned");
   }
 
@@ -67,12 +66,11 @@ public final class Lifecycle {
   private static void threadsOutliveMain() {
     Thread removed = new Thread(() -> System.out.println("FAILED: removed hook ran"));
     Runtime.getRuntime().addShutdownHook(removed);
-    remotely(
-        () -> {
-          System.out.println("removed " + Runtime.getRuntime().removeShutdownHook(removed));
-          Runtime.getRuntime()
-              .addShutdownHook(new Thread(() -> System.out.println("hook sees " + turn)));
-        });
+    remotely(() -> {
+      System.out.println("removed " + Runtime.getRuntime().removeShutdownHook(removed));
+      Runtime.getRuntime()
+          .addShutdownHook(new Thread(() -> System.out.println("hook sees " + turn)));
+    });
     for (int i = 0; i < 2; i++) {
       Thread daemon = thread(() -> Thread.sleep(Long.MAX_VALUE));
       daemon.setDaemon(true);
@@ -85,23 +83,21 @@ public final class Lifecycle {
   private static void outliveCaller(Suite.Action action) {
     reportPid("threads");
     Thread caller = Thread.currentThread();
-    spawn(
-        () -> {
-          caller.join();
-          Thread.sleep(100);
-          action.run();
-        });
+    spawn(() -> {
+      caller.join();
+      Thread.sleep(100);
+      action.run();
+    });
   }
 
   private static void standardStreams() throws Exception {
     System.out.println("main read " + System.in.read());
     System.out.println(compute(() -> new String(System.in.readNBytes(5), UTF_8)));
     System.out.println("main read " + System.in.read());
-    remotely(
-        () ->
-            new BufferedReader(new InputStreamReader(System.in, UTF_8))
-                .lines()
-                .forEach(System.out::println));
+    remotely(() ->
+        new BufferedReader(new InputStreamReader(System.in, UTF_8))
+            .lines()
+            .forEach(System.out::println));
     Object lock = new Object();
     parallel(
         4,

@@ -408,13 +408,12 @@ public final class NativeBarriers {
   public static void weakReferences() {
     remotely(() -> Statics.root = new Plain(new Plain(null)));
     Library.keepWeakly();
-    remotely(
-        () -> {
-          Object object = next(1);
-          Statics.root = null;
-          remotely(System::gc);
-          remotely(System::gc);
-          print(compute(Library::isCleared), object);
-        });
+    remotely(() -> {
+      Object object = next(1);
+      Statics.root = null;
+      remotely(System::gc);
+      remotely(System::gc);
+      print(compute(Library::isCleared), object);
+    });
   }
 }

@@ -72,22 +72,20 @@ public final class NativeLibrary {
 
   public static void calls() {
     Counter counter =
-        compute(
-            () -> {
-              System.load(System.getProperty("library"));
-              Counter created = new Counter();
-              created.create();
-              return created;
-            });
+        compute(() -> {
+          System.load(System.getProperty("library"));
+          Counter created = new Counter();
+          created.create();
+          return created;
+        });
     int[] values = {1, 2};
     print(counter.pointer != 0, counter.add(values), values);
     print(
-        compute(
-            () -> {
-              synchronized (counter) {
-                return counter.add(values);
-              }
-            }),
+        compute(() -> {
+          synchronized (counter) {
+            return counter.add(values);
+          }
+        }),
         compute(() -> counter.view().get(0)),
         counter.view().get(0));
     counter.table[99] = 21;

@@ -21,11 +21,10 @@ public final class PoolSizes {
     Meeting meeting = new Meeting(processors);
     IntStream.range(0, processors)
         .parallel()
-        .forEach(
-            element -> {
-              processes.add(ProcessHandle.current().pid());
-              meeting.attend();
-            });
+        .forEach(element -> {
+          processes.add(ProcessHandle.current().pid());
+          meeting.attend();
+        });
     System.out.println("processes " + processes.size());
   }
 

@@ -27,13 +27,12 @@ public final class Stuck {
 
   public static void ticking() throws Exception {
     Thread ticker =
-        Suite.thread(
-            () -> {
-              System.out.println("ready");
-              while (true) {
-                tick(42);
-              }
-            });
+        Suite.thread(() -> {
+          System.out.println("ready");
+          while (true) {
+            tick(42);
+          }
+        });
     ticker.setName("ticker");
     Suite.start(ticker).join();
   }

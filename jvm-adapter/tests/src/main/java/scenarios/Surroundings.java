@@ -44,12 +44,11 @@ public final class Surroundings {
   public static void listeningPort() throws Exception {
     try (ServerSocket server = compute(() -> new ServerSocket(0));
         Socket client = new Socket(InetAddress.getLoopbackAddress(), server.getLocalPort())) {
-      remotely(
-          () -> {
-            try (Socket accepted = server.accept()) {
-              accepted.getOutputStream().write(42);
-            }
-          });
+      remotely(() -> {
+        try (Socket accepted = server.accept()) {
+          accepted.getOutputStream().write(42);
+        }
+      });
       print(client.getInputStream().read());
     }
   }

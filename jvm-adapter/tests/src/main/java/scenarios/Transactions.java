@@ -57,11 +57,10 @@ public final class Transactions {
         4,
         id -> {
           for (int i = 0; i < 25; i++) {
-            Cluster.atomically(
-                () -> {
-                  Cluster.afterCommit(actions::incrementAndGet);
-                  bank.transfer();
-                });
+            Cluster.atomically(() -> {
+              Cluster.afterCommit(actions::incrementAndGet);
+              bank.transfer();
+            });
             Cluster.atomically(bank::audit);
           }
         });
@@ -80,17 +79,16 @@ public final class Transactions {
           throw new ArithmeticException();
         };
     String result =
-        Cluster.atomically(
-            () -> {
-              String seen = first.get();
-              Cluster.afterCommit(() -> events.add("saw " + seen));
-              if (++attempts[0] == 1) {
-                remotely(() -> first.set("b"));
-              }
-              thrown(() -> Cluster.atomically(failing));
-              Cluster.atomically(() -> first.set(seen + second.get()));
-              return first.get();
-            });
+        Cluster.atomically(() -> {
+          String seen = first.get();
+          Cluster.afterCommit(() -> events.add("saw " + seen));
+          if (++attempts[0] == 1) {
+            remotely(() -> first.set("b"));
+          }
+          thrown(() -> Cluster.atomically(failing));
+          Cluster.atomically(() -> first.set(seen + second.get()));
+          return first.get();
+        });
     print(result, events, thrown(() -> Cluster.atomically(failing)), second.get());
   }
 
@@ -119,20 +117,18 @@ public final class Transactions {
     Cell<Long> counter = new Cell<>(0L);
     AtomicBoolean isDone = new AtomicBoolean();
     Thread rival =
-        thread(
-            () -> {
-              while (!isDone.get()) {
-                Cluster.atomically(() -> counter.set(counter.get() + 1));
-              }
-            });
+        thread(() -> {
+          while (!isDone.get()) {
+            Cluster.atomically(() -> counter.set(counter.get() + 1));
+          }
+        });
     rival.start();
     Cluster.atomically(() -> counter.get() > 0 || sleep());
-    Cluster.atomically(
-        () -> {
-          long value = counter.get();
-          LockSupport.parkNanos(50_000_000);
-          counter.set(value + (1L << 40));
-        });
+    Cluster.atomically(() -> {
+      long value = counter.get();
+      LockSupport.parkNanos(50_000_000);
+      counter.set(value + (1L << 40));
+    });
     isDone.set(true);
     rival.join();
     print(counter.get() >> 40);

@@ -154,17 +154,15 @@ class MutableStaticsTest {
 
   private boolean isShared(String field) {
     return patches.stream()
-        .anyMatch(
-            patch ->
-                patch.kind.equals("FilterStatic") && field.equals(patch.owner + "." + patch.name));
+        .anyMatch(patch ->
+            patch.kind.equals("FilterStatic") && field.equals(patch.owner + "." + patch.name));
   }
 
   private boolean isPatched(Method method) {
     return patches.stream()
-        .anyMatch(
-            patch ->
-                patch.owner.equals(method.owner())
-                    && patch.name.equals(method.name())
-                    && method.descriptor().startsWith(patch.descriptorPrefix));
+        .anyMatch(patch ->
+            patch.owner.equals(method.owner())
+                && patch.name.equals(method.name())
+                && method.descriptor().startsWith(patch.descriptorPrefix));
   }
 }

@@ -101,10 +101,9 @@ class SettersTest {
 
   private static boolean isPatched(ClassNode type, MethodNode method, List<Patch> patches) {
     return patches.stream()
-        .anyMatch(
-            patch ->
-                patch.owner.equals(type.name)
-                    && patch.name.equals(method.name)
-                    && method.desc.startsWith(patch.descriptorPrefix));
+        .anyMatch(patch ->
+            patch.owner.equals(type.name)
+                && patch.name.equals(method.name)
+                && method.desc.startsWith(patch.descriptorPrefix));
   }
 }

@@ -15,15 +15,14 @@ public final class JdkLog {
       LogManager.getLogManager().readConfiguration(configuration);
     }
     Logger.getLogger("orders").info("starting");
-    Work.inPool(
-        worker -> {
-          Logger log = Logger.getLogger("orders.worker" + worker);
-          for (int i = 0; i < 250; i++) {
-            log.log(Level.FINE, "shipped order {0}", i);
-            log.finer("this is below the level");
-          }
-          return null;
-        });
+    Work.inPool(worker -> {
+      Logger log = Logger.getLogger("orders.worker" + worker);
+      for (int i = 0; i < 250; i++) {
+        log.log(Level.FINE, "shipped order {0}", i);
+        log.finer("this is below the level");
+      }
+      return null;
+    });
     Work.summarize(Path.of("jdk.log"));
   }
 }

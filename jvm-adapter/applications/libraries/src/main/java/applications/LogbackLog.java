@@ -13,15 +13,14 @@ public final class LogbackLog {
     System.setProperty("logback.configurationFile", "logback-file.xml");
     Logger log = LoggerFactory.getLogger("orders");
     log.info("starting");
-    Work.inPool(
-        worker -> {
-          MDC.put("worker", "worker-" + worker);
-          for (int i = 0; i < 250; i++) {
-            log.info("shipped order {}", i);
-            log.debug("this is below the level");
-          }
-          return null;
-        });
+    Work.inPool(worker -> {
+      MDC.put("worker", "worker-" + worker);
+      for (int i = 0; i < 250; i++) {
+        log.info("shipped order {}", i);
+        log.debug("this is below the level");
+      }
+      return null;
+    });
     Work.summarize(Path.of("logback.log"));
   }
 }

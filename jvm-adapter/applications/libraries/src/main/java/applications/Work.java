@@ -53,11 +53,10 @@ final class Work {
     for (int i = 0; i < WORKERS; i++) {
       int worker = i;
       futures.add(
-          pool.submit(
-              () -> {
-                reportProcess();
-                return task.run(worker);
-              }));
+          pool.submit(() -> {
+            reportProcess();
+            return task.run(worker);
+          }));
     }
     pool.shutdown();
     List<T> results = new ArrayList<>();

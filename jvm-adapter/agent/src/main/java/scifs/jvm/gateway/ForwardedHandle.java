@@ -21,10 +21,9 @@ final class ForwardedHandle {
   }
 
   static void install() {
-    Recipes.setForwarding(
-        handle ->
-            new Recipes.Recipe(
-                ForwardedHandle.class, CONNECT, new ForwardedHandle(handle), handle.type()));
+    Recipes.setForwarding(handle ->
+        new Recipes.Recipe(
+            ForwardedHandle.class, CONNECT, new ForwardedHandle(handle), handle.type()));
   }
 
   /** The recipe calls this in another JVM. */

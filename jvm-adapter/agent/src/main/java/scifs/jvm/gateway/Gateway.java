@@ -52,11 +52,10 @@ public final class Gateway {
   /** Names the innermost method of the application on the current stack, for a message. */
   static Optional<String> applicationMethod() {
     return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
-        .walk(
-            frames ->
-                frames
-                    .filter(frame -> !Jdk.contains(frame.getDeclaringClass().getModule()))
-                    .findFirst())
+        .walk(frames ->
+            frames
+                .filter(frame -> !Jdk.contains(frame.getDeclaringClass().getModule()))
+                .findFirst())
         .map(frame -> frame.getClassName() + "." + frame.getMethodName());
   }
 

@@ -149,20 +149,18 @@ final class Lines {
 
   static void startProxy(Node node, Memory memory) {
     Node caller = Job.here();
-    node.post(
-        () -> {
-          Line line = new Line(caller, memory, interruptsOf(memory));
-          new ServiceThread(mainGroup, "scifs-proxy", line::serve).start();
-          return null;
-        });
+    node.post(() -> {
+      Line line = new Line(caller, memory, interruptsOf(memory));
+      new ServiceThread(mainGroup, "scifs-proxy", line::serve).start();
+      return null;
+    });
   }
 
   static void interruptProxy(Node node, Memory memory, long call) {
-    node.post(
-        () -> {
-          interruptsOf(memory).interrupt(call);
-          return null;
-        });
+    node.post(() -> {
+      interruptsOf(memory).interrupt(call);
+      return null;
+    });
   }
 
   private static Interrupts interruptsOf(Memory memory) {

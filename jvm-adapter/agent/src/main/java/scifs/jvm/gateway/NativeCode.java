@@ -180,14 +180,13 @@ public final class NativeCode {
   }
 
   private static void load(Library library) {
-    Directories.bypass(
-        () -> {
-          if (library.isPath) {
-            loadCopy(library);
-          } else {
-            loadByName(Runtime.getRuntime(), library.caller, library.name);
-          }
-        });
+    Directories.bypass(() -> {
+      if (library.isPath) {
+        loadCopy(library);
+      } else {
+        loadByName(Runtime.getRuntime(), library.caller, library.name);
+      }
+    });
   }
 
   private static void loadCopy(Library library) {

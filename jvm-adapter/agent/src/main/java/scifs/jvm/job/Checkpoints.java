@@ -32,11 +32,10 @@ final class Checkpoints {
     Job.callEverywhere(() -> null);
     System.out.flush();
     Job.first()
-        .call(
-            () -> {
-              Job.current().console.drain();
-              Native.checkpoint();
-              return null;
-            });
+        .call(() -> {
+          Job.current().console.drain();
+          Native.checkpoint();
+          return null;
+        });
   }
 }

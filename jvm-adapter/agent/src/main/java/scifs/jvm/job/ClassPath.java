@@ -97,11 +97,10 @@ public final class ClassPath {
     for (int rank = 1; rank < Job.size(); rank++) {
       Job.current()
           .nodes[rank]
-          .call(
-              () -> {
-                addExportsOrOpens(packages, isOpen);
-                return null;
-              });
+          .call(() -> {
+            addExportsOrOpens(packages, isOpen);
+            return null;
+          });
     }
   }
 
@@ -114,11 +113,10 @@ public final class ClassPath {
     for (int rank = 1; Job.rank() == 0 && rank < Job.size(); rank++) {
       Job.current()
           .nodes[rank]
-          .call(
-              () -> {
-                enableNativeAccess();
-                return null;
-              });
+          .call(() -> {
+            enableNativeAccess();
+            return null;
+          });
     }
   }
 
@@ -133,11 +131,10 @@ public final class ClassPath {
   public static void appendOnFirst(ClassLoader loader, String path) {
     if (isRemote(loader)) {
       Job.first()
-          .call(
-              () -> {
-                appendHere(loader, path);
-                return null;
-              });
+          .call(() -> {
+            appendHere(loader, path);
+            return null;
+          });
     }
   }
 

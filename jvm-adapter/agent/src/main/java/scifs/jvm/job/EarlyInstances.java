@@ -169,11 +169,8 @@ final class EarlyInstances {
   /** A thread that waits for rank 0 to initialize a class runs the calls that come back. */
   private static boolean isInside(Class<?> type) {
     return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
-        .walk(
-            frames ->
-                frames.anyMatch(
-                    frame ->
-                        frame.getDeclaringClass() == type
-                            && frame.getMethodName().equals("<clinit>")));
+        .walk(frames ->
+            frames.anyMatch(frame ->
+                frame.getDeclaringClass() == type && frame.getMethodName().equals("<clinit>")));
   }
 }

@@ -50,11 +50,10 @@ public final class Exit {
   private static void forward(Runnable exit) {
     try {
       Job.first()
-          .post(
-              () -> {
-                exit.run();
-                return null;
-              });
+          .post(() -> {
+            exit.run();
+            return null;
+          });
     } catch (OutOfMemoryError e) {
       throw failForLackOfMemory();
     }
@@ -67,11 +66,10 @@ public final class Exit {
   @Redirect(value = "java/lang/Runtime.addShutdownHook", applicationOnly = true)
   public static void addShutdownHook(Runtime runtime, Thread hook) {
     Job.first()
-        .call(
-            () -> {
-              Runtime.getRuntime().addShutdownHook(hook);
-              return null;
-            });
+        .call(() -> {
+          Runtime.getRuntime().addShutdownHook(hook);
+          return null;
+        });
   }
 
   @Redirect(value = "java/lang/Runtime.removeShutdownHook", applicationOnly = true)

@@ -63,11 +63,10 @@ public final class Registries {
   public static void afterSettingDriverLog() {
     Object writer = Jdk.get(drivers(), drivers(), "logWriter");
     Object stream = Jdk.get(drivers(), drivers(), "logStream");
-    Settings.everywhere(
-        () -> {
-          Jdk.set(drivers(), drivers(), "logWriter", writer);
-          Jdk.set(drivers(), drivers(), "logStream", stream);
-        });
+    Settings.everywhere(() -> {
+      Jdk.set(drivers(), drivers(), "logWriter", writer);
+      Jdk.set(drivers(), drivers(), "logStream", stream);
+    });
   }
 
   private static Class<?> drivers() {

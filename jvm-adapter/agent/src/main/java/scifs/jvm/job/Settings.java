@@ -17,11 +17,10 @@ public final class Settings {
     for (Node node : Job.current().nodes) {
       // Rank 0 serves from the start.
       if (node == Job.first() || node.isHere() || !node.postpone(change)) {
-        node.call(
-            () -> {
-              change.run();
-              return null;
-            });
+        node.call(() -> {
+          change.run();
+          return null;
+        });
       }
     }
   }

@@ -72,10 +72,8 @@ public final class Streams {
   public static FileChannel outputChannel(FileOutputStream stream) throws IOException {
     boolean isError = stream.getFD() == FileDescriptor.err;
     return Job.first()
-        .call(
-            () ->
-                new FileOutputStream(isError ? FileDescriptor.err : FileDescriptor.out)
-                    .getChannel());
+        .call(() ->
+            new FileOutputStream(isError ? FileDescriptor.err : FileDescriptor.out).getChannel());
   }
 
   @Intercept(value = "java/io/FileInputStream.getChannel", when = "isRemote")
@@ -121,12 +119,11 @@ public final class Streams {
       Objects.checkFromIndexSize(offset, length, bytes.length);
       byte[] data =
           Job.first()
-              .call(
-                  () -> {
-                    byte[] buffer = new byte[wanted];
-                    int count = input.read(buffer);
-                    return count < 0 ? null : Arrays.copyOf(buffer, count);
-                  });
+              .call(() -> {
+                byte[] buffer = new byte[wanted];
+                int count = input.read(buffer);
+                return count < 0 ? null : Arrays.copyOf(buffer, count);
+              });
       if (data == null) {
         return -1;
       }

@@ -192,10 +192,9 @@ final class SystemProperties extends ConcurrentHashMap<Object, Object> {
   }
 
   private void changeAll(Runnable operation) {
-    change(
-        () -> {
-          operation.run();
-          return null;
-        });
+    change(() -> {
+      operation.run();
+      return null;
+    });
   }
 }

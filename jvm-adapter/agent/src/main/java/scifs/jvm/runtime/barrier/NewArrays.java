@@ -121,13 +121,12 @@ public final class NewArrays {
     Shape shape = Shape.of(type);
     Object mirror = Array.newInstance(type.getComponentType(), 0);
     Pressure.relieve();
-    Heap.retrying(
-        () -> {
-          long address = Allocator.pagedArray(shape, length);
-          Marks.setAddress(mirror, address, shape.pagedDataOffset(length), Phase.SHARED);
-          Mirrors.add(address, mirror);
-          return address;
-        });
+    Heap.retrying(() -> {
+      long address = Allocator.pagedArray(shape, length);
+      Marks.setAddress(mirror, address, shape.pagedDataOffset(length), Phase.SHARED);
+      Mirrors.add(address, mirror);
+      return address;
+    });
     return mirror;
   }
 }

@@ -46,12 +46,11 @@ public final class Statics {
 
   private static StaticFields allocate(Layout layout, String name) {
     StaticFields mirror = new StaticFields();
-    Heap.retrying(
-        () -> {
-          mirror.$scifs$address = Allocator.statics(layout, name);
-          Mirrors.add(mirror.$scifs$address, mirror);
-          return 0;
-        });
+    Heap.retrying(() -> {
+      mirror.$scifs$address = Allocator.statics(layout, name);
+      Mirrors.add(mirror.$scifs$address, mirror);
+      return 0;
+    });
     return mirror;
   }
 
