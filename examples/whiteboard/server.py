@@ -9,8 +9,6 @@ replicas=2, the drawing survives the crash of a node.
 The server listens on loopback only, where every user of the machine can reach it.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import errno
@@ -23,14 +21,12 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 import scifs
-
-T = TypeVar("T")
 
 LINES_MAX = 100_000
 # A line consists of x0, y0, x1, y1 and a colour.
@@ -99,7 +95,7 @@ class Server(ThreadingHTTPServer):
         self._drawing: Drawing | None = Drawing(path)
         super().__init__(("127.0.0.1", port), Handler)
 
-    def use(self, action: Callable[[Drawing], T]) -> T:
+    def use[T](self, action: Callable[[Drawing], T]) -> T:
         """Run an action. The crash of a node rolls the heap back, and it then runs again.
 
         It may have taken effect already, but a line that is drawn twice looks the same.

@@ -70,7 +70,7 @@ class Cluster:
         for path, options in hierarchies:
             run("mount", "--mkdir", "-t", "cgroup", "-o", options, "cgroup", path)
 
-    def publish(self, pods: "list[Pod]") -> None:
+    def publish(self, pods: list[Pod]) -> None:
         """Sets the addresses of the Service, which can lag behind the pods."""
         name = manifest("scifs.yaml", "Service")["metadata"]["name"]
         (WORK / "hosts").write_text(
@@ -130,7 +130,7 @@ class Pod:
     def host_path(self, path: str) -> Path:
         return WORK / self.machine / path.lstrip("/")
 
-    def start(self) -> "Pod":
+    def start(self) -> Pod:
         fields = {
             "spec.nodeName": self.machine,
             "status.podIP": self.address,

@@ -7,8 +7,6 @@ maturin builds only one crate. These settings (pip's --config-settings) change w
     licences=FILE    include the licences of the crates, for a wheel that will be distributed
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

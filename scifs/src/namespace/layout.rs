@@ -286,7 +286,7 @@ mod tests {
             after.dropped_since(&before)
         };
         assert_eq!(dropped(3..=8), []);
-        assert_eq!(dropped(9..=19), [5..=7]);
+        assert_eq!(dropped(9..=19), [RangeInclusive::new(5, 7)]);
         assert_eq!(dropped(3..=u32::MAX), [0..=3, 5..=8]);
     }
 

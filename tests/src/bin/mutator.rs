@@ -99,7 +99,7 @@ impl Graph<'_> {
                     registers[to] = target.map_or_else(|| registers[to].duplicate(), Ok)?;
                 }
                 9..15 => {
-                    let target = Some(&registers[to]).filter(|_| random.below(8) > 0);
+                    let target = (random.below(8) > 0).then_some(&registers[to]);
                     node.set(reference(own), target)?;
                     match (edges.as_mut(), target) {
                         (Some(edges), Some(target)) => drop(edges.insert((id, own), id_of(target)?)),

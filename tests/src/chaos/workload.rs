@@ -244,7 +244,7 @@ impl Workload {
         shared.logs.iter().try_for_each(|log| shared.verify_log(self.verifier(None), log))?;
         for (host, files) in (0..).map(Host).zip(&shared.hosts) {
             // A read on another node creates a second copy, so most rounds leave the data to its host.
-            let reader = Some(host).filter(|_| !self.rng.one_in(3));
+            let reader = (!self.rng.one_in(3)).then_some(host);
             for region in files.private.iter().chain([&files.cold]) {
                 shared.verify(self.verifier(reader), region)?;
             }

@@ -74,8 +74,8 @@ impl StateMachine for CommandList {
         if !snapshot.len().is_multiple_of(8) {
             return Err(format!("snapshot length {} is not a multiple of 8", snapshot.len()));
         }
-        let command = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
-        self.commands = snapshot.chunks_exact(8).map(command).filter(|c| *c != 0).collect();
+        let commands = snapshot.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+        self.commands = commands.filter(|c| *c != 0).collect();
         Ok(())
     }
 }

@@ -145,10 +145,11 @@ pub fn run_exec_victim(mode: MapMode, control: &Path, dir: &Path, file: &str) ->
 }
 
 fn add_forever(control: &Control, mapped: &Mapped) -> ! {
-    for iteration in 0.. {
+    let mut iteration = 0;
+    loop {
         add(control, mapped, iteration);
+        iteration += 1;
     }
-    unreachable!("the loop is unbounded")
 }
 
 /// Increments a counter in the file, then records that. A kill in between leaves one increment unrecorded.

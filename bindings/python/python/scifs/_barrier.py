@@ -5,8 +5,6 @@ flag when it first waits, and keeps that byte locked. It clears the flag when it
 so a flag without a lock belongs to a process that has died.
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 import os

@@ -10,14 +10,13 @@ import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from . import _command
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-C = TypeVar("C", bound="Cluster")
 
 # Stops the cluster when standard input closes, which it also does if the Python process is killed.
 _GUARD = 'read _; "$0" dev down "$1/cluster"; status=$?; rmdir "$1"; exit $status'
@@ -56,7 +55,7 @@ class Cluster(ABC):
         if problems := self._stop():
             raise OSError("\n".join(problems))
 
-    def __enter__(self: C) -> C:
+    def __enter__[C: Cluster](self: C) -> C:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

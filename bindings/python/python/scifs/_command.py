@@ -1,7 +1,5 @@
 """Finds the scifs command, and formats its options."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import os

@@ -1,7 +1,5 @@
 """Makes Dask treat shared arrays as references. It would otherwise hash and copy them, like any ndarray."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 import uuid

@@ -1,7 +1,5 @@
 """Creates, maps and pickles the files behind arrays and synchronization objects."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -13,13 +11,12 @@ import weakref
 from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from . import _node
 from ._native import Mapping
 
 StrPath = str | os.PathLike[str]
-F = TypeVar("F", bound="File")
 
 PAGE = 4096
 # Holds the kind of object and a random ID. Unlike the file's pages, it survives the loss of a node.
@@ -99,7 +96,7 @@ class File:
         weakref.finalize(self, _close, self.descriptor).atexit = False
 
     @classmethod
-    def open(cls: type[F], path: Path, writable: bool = True) -> F:
+    def open[F: File](cls: type[F], path: Path, writable: bool = True) -> F:
         # Without O_NONBLOCK, opening a FIFO would block.
         descriptor = os.open(path, (os.O_RDWR if writable else os.O_RDONLY) | os.O_NONBLOCK)
         try:
@@ -158,7 +155,9 @@ def _wait_for_mount(mountpoint: Path) -> None:
         time.sleep(_node.POLL_SECONDS)
 
 
-def _reopen(cls: type[F], mountpoint: str, name: str, writable: bool, identity: tuple[int, str | None]) -> F:
+def _reopen[F: File](
+    cls: type[F], mountpoint: str, name: str, writable: bool, identity: tuple[int, str | None]
+) -> F:
     """Open a pickled file through the mount that SCIFS_MOUNT names, or else under its original path."""
     # Ray sets this variable in its workers.
     if "RAY_RAYLET_PID" in os.environ and "SCIFS_MOUNT" not in os.environ:

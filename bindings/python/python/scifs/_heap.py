@@ -1,7 +1,5 @@
 """Arrays in a shared heap, and transactions over them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import inspect
@@ -11,7 +9,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NoReturn, SupportsIndex, TypeVar
+from typing import Any, NoReturn, SupportsIndex
 
 import numpy as np
 from numpy.typing import ArrayLike, DTypeLike, NDArray
@@ -20,8 +18,6 @@ from . import _native, _npy
 from ._array import SharedArray, _Memory, _shape_of
 from ._file import _TAG, File, StrPath, _attribute, creating, naming, resolve
 from ._messages import _Span
-
-T = TypeVar("T")
 
 _DEFAULT_SIZE = 1 << 30
 
@@ -216,7 +212,7 @@ class Heap:
             raise ValueError(f"the array {name!r} has shape {header.shape} and dtype {header.dtype}")
         return _Memory(file, None).view(header.offset, header.shape, header.dtype)
 
-    def atomically(self, function: Callable[..., T], /, *arguments: Any, durable: bool = False) -> T:
+    def atomically[T](self, function: Callable[..., T], /, *arguments: Any, durable: bool = False) -> T:
         """Call `function(transaction, *arguments)` as one atomic step, and return its result.
 
         An exception aborts the transaction. The function runs again after a conflict, so it must leave other

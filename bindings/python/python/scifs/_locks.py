@@ -4,8 +4,6 @@ A lock is a record lock on its file, which the cluster releases if the holder di
 file's only page. It is accessed with system calls, which fail with EIO instead of SIGBUS if that is lost.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
@@ -15,12 +13,8 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from ._file import PAGE, File, StrPath, creating, resolve
-
-T = TypeVar("T")
-S = TypeVar("S", bound="SyncFile")
 
 EVERYONE = 2**32 - 1
 # The byte whose record lock is the mutex.
@@ -31,7 +25,7 @@ class SyncFile(File):
     """The file of a synchronization object. Its first 8 bytes are a futex word."""
 
     @classmethod
-    def open_as(cls: type[S], kind: str, path: StrPath) -> S:
+    def open_as[S: SyncFile](cls: type[S], kind: str, path: StrPath) -> S:
         path = resolve(path)
         if not path.exists():
             # The failure of a node would fence a replicated file's descriptors on all other nodes.
@@ -207,7 +201,7 @@ class Condition:
             self._lock.acquire()
             self._lock._file.depth = depth
 
-    def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
+    def wait_for[T](self, predicate: Callable[[], T], timeout: float | None = None) -> T:
         """Wait until `predicate` is true or the timeout expires, and return its last result."""
         start = time.monotonic()
         while not (result := predicate()):

@@ -1,7 +1,5 @@
 """Messages on shared arrays, and the nodes that hold them."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from dataclasses import dataclass

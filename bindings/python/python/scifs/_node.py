@@ -12,8 +12,6 @@ The keeper is `scifs hosted-node`, from `jobs/src/hosted.rs`.
     /tmp/scifs-job-ID/host-ID/log      the daemon's log, which is only shown to the user
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

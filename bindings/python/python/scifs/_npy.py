@@ -1,7 +1,5 @@
 """The header of the .npy format."""
 
-from __future__ import annotations
-
 import io
 import math
 import os

@@ -1,7 +1,5 @@
 """The adapter for Dask. The holders are the workers, and the scheduler because it unpickles tasks too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future

@@ -6,8 +6,6 @@ the *lifeline*, a socket on which it reports the mount and then waits for the en
 thus ends with this process, however that dies.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The adapter for Ray. Each Ray node gets an actor as its holder, which Ray kills when the driver dies."""
 
-from __future__ import annotations
-
 import importlib
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Changes to files and directories, from all nodes."""
 
-from __future__ import annotations
-
 import os
 import select
 import time

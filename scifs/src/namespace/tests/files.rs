@@ -128,7 +128,8 @@ fn a_file_has_any_number_of_holes_and_truncate_to_zero_resets_it() {
     assert!(log.info(inode).layout == layout);
     log.resize(inode, 0).unwrap();
     let layout = layout_of(&[(0, HOLES + 1)]);
-    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 0, layout, dropped: vec![0..=HOLES] }]);
+    let generations = 0..=HOLES;
+    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 0, layout, dropped: vec![generations] }]);
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn check_body(message: &Message, body: &[u8]) -> Result<(), DecodeError> {
 
 /// Returns the flags that follow the pages of a payload: one per page, or none if no page is poisoned.
 pub(crate) fn poison_flags(body: &[u8]) -> &[u8] {
-    body.chunks_exact(PAGE_BYTES).remainder()
+    body.as_chunks::<PAGE_BYTES>().1
 }
 
 pub(super) fn put_page(to: &mut Writer, page: PageId) {

@@ -171,7 +171,7 @@ impl KernelCache for Kernel {
         let reads_before = self.answered_reads.load(Ordering::SeqCst);
         let Some(pages) = grant(u32::MAX) else { return };
         let bytes: Vec<u8> = pages.frames.iter().flat_map(RegionSlice::to_vec).collect();
-        for (page, bytes) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
+        for (page, bytes) in (first..).zip(bytes.as_chunks::<PAGE_BYTES>().0) {
             let slot = self.slot(inode, page);
             // A READ ends the prefill, since a store may follow it.
             let Some(mut slot) = slot.try_lock() else { return };

@@ -112,7 +112,8 @@ fn late_message_for_a_truncated_file_is_no_violation_on_a_node_that_never_opened
     let cluster = Cluster::new(&ClusterOptions::default());
     let registrar = &cluster.nodes[0];
     let anchor = &cluster.nodes[1];
-    registrar.pager.discard_generations(7, &[0..=0]);
+    let generations = 0..=0;
+    registrar.pager.discard_generations(7, &[generations]);
     let page = PageId { segment: segment(7, 0), index: 0 };
     let ack = Message { epoch: Epoch(cluster.departures()), page, run: 1, body: Body::HomeBackupAck };
     let mut deferred = DeferredActions::default();

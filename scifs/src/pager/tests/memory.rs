@@ -344,7 +344,8 @@ fn registrar_forgets_stale_segments_of_unopened_files() {
     for generation in 1..100 {
         let layout = layout(&[(0, generation)]);
         a.pager.apply_layout(&a.file(7), &layout, u64::from(generation), PAGE);
-        b.pager.discard_generations(7, &[0..=generation - 1]);
+        let older = 0..=generation - 1;
+        b.pager.discard_generations(7, &[older]);
         a.write(7, 0, b"anew").unwrap();
     }
     assert!(known() < before + 10, "{} instead of {before}", known());

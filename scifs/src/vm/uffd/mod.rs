@@ -238,7 +238,7 @@ impl Userfault {
             Err(Errno::AGAIN) => return Ok(false),
             Err(errno) => return Err(errno),
         };
-        for message in bytes.get(..read).unwrap_or_default().chunks_exact(MESSAGE_BYTES) {
+        for message in bytes.get(..read).unwrap_or_default().as_chunks::<MESSAGE_BYTES>().0 {
             events.extend(parse(message).map(into_event));
         }
         Ok(read == bytes.len())

@@ -75,7 +75,7 @@ pub(super) fn concurrent_senders_keep_per_thread_order(harness: &Harness<'_>) {
         harness.send(&a, b.id, &[&b"a"[..], &n.to_le_bytes()].concat(), &[]);
     }
     harness.wait("all messages", || b.message_count(a.id) == 1_000);
-    for origin in [b'a', b'c'] {
+    for origin in *b"ac" {
         let numbers: Vec<u64> = b
             .messages(a.id)
             .iter()

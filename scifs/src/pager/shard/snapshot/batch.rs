@@ -1,6 +1,6 @@
 //! Collects the pages of one read from a snapshot.
 
-use std::slice::ChunksExactMut;
+use std::slice::IterMut;
 
 use scios::limits::PAGE_BYTES;
 
@@ -13,7 +13,7 @@ pub(crate) struct Batch<'a> {
     pages: Vec<(Extent, PageMask)>,
     /// The pages of one mask must be added in ascending order.
     last: Option<PageId>,
-    free: ChunksExactMut<'a, u8>,
+    free: IterMut<'a, [u8; PAGE_BYTES]>,
     /// The pages that `finish` still has to read, and at the same positions the places for their contents.
     spilled: Vec<SpilledPage>,
     gaps: Vec<&'a mut [u8]>,
@@ -21,7 +21,7 @@ pub(crate) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(data: &'a mut [u8]) -> Self {
-        let free = data.chunks_exact_mut(PAGE_BYTES);
+        let free = data.as_chunks_mut().0.iter_mut();
         Self { pages: Vec::new(), last: None, free, spilled: Vec::new(), gaps: Vec::new() }
     }
 
@@ -39,7 +39,7 @@ impl<'a> Batch<'a> {
             _ => self.pages.push((extent, PageMask::of(page))),
         }
         self.last = Some(page);
-        self.free.next().unwrap_or_default()
+        self.free.next().map_or_default(|page| page.as_mut_slice())
     }
 
     pub(super) fn push_spilled(&mut self, spilled: SpilledPage) {

@@ -125,8 +125,8 @@ fn node_failure_removes_only_that_nodes_waiters() {
     let cluster = Cluster::new(3);
     let waits: Vec<_> = (0..2).map(|node| cluster.wait(node, 1, None)).collect();
     let parties: Vec<_> = (0..3).map(|node| cluster.arrive(node, 2, 4)).collect();
-    for node in 0..2 {
-        cluster.network.nodes[node].on_view(view(2, 2));
+    for node in &cluster.network.nodes[..2] {
+        node.on_view(view(2, 2));
     }
     cluster.network.queue.lock().retain(|(_, to, _)| to.0 != 2);
     cluster.network.deliver();
