@@ -15,10 +15,11 @@ use serde_json::Value;
 
 use crate::{Error, TIMEOUT, try_wait_for, wait_for};
 
-/// Locates a binary of the workspace. Cargo puts test executables in `deps`, one level below the binaries.
+/// Locates a binary of the workspace, from another binary or from a test executable. Cargo puts the latter in
+/// `build/PACKAGE/HASH/out` below the binaries.
 pub fn binary(name: &str) -> Result<PathBuf, Error> {
     let this = std::env::current_exe().map_err(Error::io("locate the current executable"))?;
-    for dir in this.ancestors().skip(1).take(2) {
+    for dir in [this.parent(), this.ancestors().nth(5)].into_iter().flatten() {
         let path = dir.join(name);
         if path.is_file() {
             return Ok(path);

@@ -1,7 +1,6 @@
 //! Runs test peers as child processes of the `peer` binary.
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
@@ -20,7 +19,8 @@ impl Child {
     /// Starts `peer FABRIC ID LISTEN LIVENESS_MS [SECRET]` and reads its address. The child exits at EOF on
     /// stdin, so it does not outlive this process.
     pub(super) fn start(fabric: &str, config: &FabricConfig) -> Self {
-        let mut command = Command::new(binary());
+        let mut command =
+            Command::new(scifs_harness::binary("peer").unwrap_or_else(|error| panic!("{error}")));
         command.args([fabric, &config.id.get().to_string(), &config.listen]);
         command.arg(config.liveness_timeout_ms.to_string());
         if let Some(secret) = &config.secret {
@@ -40,14 +40,6 @@ impl Child {
     fn signal(&self, signal: Signal) {
         kill_process(self.pid, signal).expect("signal the peer process");
     }
-}
-
-/// Finds `peer` in this executable's directory or its parent, since cargo puts test executables in `deps`.
-fn binary() -> PathBuf {
-    let this = std::env::current_exe().expect("path of the current executable");
-    let near = this.ancestors().skip(1).take(2).map(|dir| dir.join("peer"));
-    let found = near.into_iter().find(|path| path.exists());
-    found.expect("`peer` binary not found; build it with: cargo build -p scifs-tests --bins")
 }
 
 impl Process for Child {
