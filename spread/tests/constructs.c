@@ -131,9 +131,9 @@ static void doacross(void) {
 #pragma omp parallel for ordered(2) schedule(static, 1)
     for (int i = 0; i < 7; i++)
         for (int j = 0; j < 7; j++) {
-#pragma omp ordered depend(sink : i - 1, j) depend(sink : i, j - 1)
+#pragma omp ordered doacross(sink : i - 1, j) doacross(sink : i, j - 1)
             paths[i][j] = i == 0 || j == 0 ? 1 : paths[i - 1][j] + paths[i][j - 1];
-#pragma omp ordered depend(source)
+#pragma omp ordered doacross(source :)
         }
     CHECK(paths[6][6] == 924);
 }

@@ -114,14 +114,11 @@ impl Elf {
         self.parse().dynamic_symbols().any(|symbol| !symbol.is_weak() && symbol.name_bytes() == Ok(name))
     }
 
-    /// Returns words of which the dynamic loader changes at least one when it relocates the file, if that
-    /// refers to any of the `names`. Their addresses count from the first page.
-    pub(crate) fn binding_words(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Word> {
-        /// Lazy binding leaves the other words as they are, and puts the loader's entry point here.
-        const RESOLVER_OFFSET: u64 = 16;
+    /// Returns the words in which the dynamic loader stores the address of any of the `names`. Their addresses
+    /// count from the first page.
+    pub(crate) fn slots(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Word> {
         let file = self.parse();
-        let (Some(symbols), Some(mut relocations)) =
-            (file.dynamic_symbol_table(), file.dynamic_relocations())
+        let (Some(symbols), Some(relocations)) = (file.dynamic_symbol_table(), file.dynamic_relocations())
         else {
             return Vec::new();
         };
@@ -132,16 +129,25 @@ impl Elf {
                 .and_then(|symbol| symbol.name_bytes())
                 .is_ok_and(|name| names.contains(name))
         };
-        let Some((slot, _)) = relocations.find(|(_, relocation)| is_named(relocation.target())) else {
-            return Vec::new();
-        };
-        let resolver = file.section_by_name(".got.plt").map(|table| table.address() + RESOLVER_OFFSET);
-        let word = |address: u64| {
-            let bytes = file.segments().find_map(|segment| segment.data_range(address, 8).ok()?)?;
-            let value = u64::from_le_bytes(bytes.try_into().ok()?);
-            Some(Word { address: address as usize - self.addresses().start, value })
-        };
-        [slot].into_iter().chain(resolver).filter_map(word).collect()
+        let named = relocations.filter(|(_, relocation)| is_named(relocation.target()));
+        named.filter_map(|(address, _)| self.word_at(address)).collect()
+    }
+
+    /// Returns words of which the dynamic loader changes at least one when it relocates the file, if that
+    /// refers to any of the `names`. Their addresses count from the first page.
+    pub(crate) fn binding_words(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Word> {
+        /// Lazy binding leaves the other words as they are, and puts the loader's entry point here.
+        const RESOLVER_OFFSET: u64 = 16;
+        let Some(&slot) = self.slots(names).first() else { return Vec::new() };
+        let table = self.parse().section_by_name(".got.plt").map(|table| table.address());
+        let resolver = table.and_then(|table| self.word_at(table + RESOLVER_OFFSET));
+        [slot].into_iter().chain(resolver).collect()
+    }
+
+    fn word_at(&self, address: u64) -> Option<Word> {
+        let bytes = self.parse().segments().find_map(|segment| segment.data_range(address, 8).ok()?)?;
+        let value = u64::from_le_bytes(bytes.try_into().ok()?);
+        Some(Word { address: address as usize - self.addresses().start, value })
     }
 
     /// Names the function or variable at an offset from the first page. Without a symbol, it gives the

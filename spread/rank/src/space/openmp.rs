@@ -78,9 +78,18 @@ pub(super) struct Replacement {
     pub(super) is_running: bool,
     /// The library's address, once it is mapped.
     start: Option<usize>,
+    library_bytes: usize,
     is_withdrawn: bool,
     /// Words that the dynamic loader changes when it relocates a module that uses the offered functions.
     witnesses: Vec<Word>,
+    /// The addresses of the words through which libgomp calls its own versions of the offered functions. It
+    /// makes such calls only for entry points that are obstacles, so its mere relocation does not count.
+    libgomp_slots: Vec<usize>,
+}
+
+/// Python's wheels bring copies with names such as libgomp-a34b3233.so.1.
+fn is_libgomp(elf: &Elf) -> bool {
+    elf.path.file_name().is_some_and(|name| name.to_string_lossy().contains("gomp"))
 }
 
 impl Replacement {
@@ -93,6 +102,7 @@ impl Replacement {
             |name, value| std::env::var(name).is_ok_and(|text| text.trim().eq_ignore_ascii_case(value));
         Self {
             table_protection: elf.first_protection(),
+            library_bytes: elf.addresses().len(),
             library: elf.path,
             offered: symbol_offsets.keys().cloned().collect(),
             symbol_offsets,
@@ -100,6 +110,7 @@ impl Replacement {
             start: None,
             is_withdrawn: is_set(OWN_RUNTIME_VARIABLE, "1") || is_set("OMP_CANCELLATION", "true"),
             witnesses: Vec::new(),
+            libgomp_slots: Vec::new(),
         }
     }
 
@@ -130,6 +141,9 @@ impl Replacement {
                 }
                 self.withdraw(pages);
             }
+            None if is_libgomp(elf) && elf.defines(b"GOMP_barrier") => {
+                self.libgomp_slots.extend(elf.slots(&self.offered).iter().map(|slot| start + slot.address));
+            }
             // Tasks that run at once conform to the standard, so a late module may still use the library.
             None | Some(Obstacle::Tasks) => {
                 let words = elf.binding_words(&self.offered).into_iter();
@@ -147,8 +161,7 @@ impl Replacement {
         if elf.path == self.library {
             return None;
         }
-        // Python's wheels bring copies with names such as libgomp-a34b3233.so.1.
-        let is_libgomp = elf.path.file_name().is_some_and(|name| name.to_string_lossy().contains("gomp"));
+        let is_libgomp = is_libgomp(elf);
         if !elf.has_sections() {
             let prefixes = ["\0GOMP_", "\0omp_", "\0__kmpc_"];
             let is_affected = !is_libgomp && prefixes.iter().any(|prefix| elf.mentions(prefix.as_bytes()));
@@ -179,7 +192,11 @@ impl Replacement {
     /// Returns whether any module may have the address of an offered function. One that binds lazily counts
     /// from its relocation on, because another thread may be looking up a symbol at this moment.
     fn is_in_use(&self) -> bool {
+        let library = self.start.map_or(0..0, |start| start..start + self.library_bytes);
+        let leads_to_library =
+            |slot: &usize| memory::read(*slot).is_ok_and(|to: u64| library.contains(&(to as usize)));
         self.witnesses.iter().any(|word| memory::read(word.address) != Ok(word.value))
+            || self.libgomp_slots.iter().any(leads_to_library)
     }
 
     fn withdraw(&mut self, pages: &mut Option<Pages>) {
