@@ -35,7 +35,8 @@ install -D "$here/lintian-overrides" $tree/usr/share/lintian/overrides/scifs
 install -D "$here/needrestart.conf" $tree/etc/needrestart/conf.d/scifs.conf
 echo /etc/needrestart/conf.d/scifs.conf > $tree/DEBIAN/conffiles
 
-dpkg-shlibdeps $binaries
+# A compiler that is not Debian's may have put its own libgcc first on the loader's path.
+dpkg-shlibdeps -l"/lib/$(dpkg-architecture --query DEB_HOST_MULTIARCH)" $binaries
 dpkg-gencontrol -P$tree
 (cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +

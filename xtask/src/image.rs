@@ -123,8 +123,10 @@ impl Root {
         let mut files = BTreeSet::from(DEBIAN_PROGRAMS.map(PathBuf::from));
         // BusyBox is static, which ldd reports as an error.
         let programs = DEBIAN_PROGRAMS.iter().filter(|program| **program != BUSYBOX);
-        let libraries =
-            text_of(Command::new("ldd").args(programs).args(products).env_remove("LD_LIBRARY_PATH"))?;
+        // A compiler that is not Debian's may have put its own libgcc first on the loader's path.
+        let debian_libraries = format!("/lib/{}-linux-gnu", std::env::consts::ARCH);
+        let mut ldd = Command::new("ldd");
+        let libraries = text_of(ldd.args(programs).args(products).env("LD_LIBRARY_PATH", debian_libraries))?;
         for line in libraries.lines().filter(|line| line.starts_with('\t')) {
             files.extend(line.split_whitespace().find(|word| word.starts_with('/')).map(PathBuf::from));
         }

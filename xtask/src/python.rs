@@ -42,16 +42,16 @@ impl Venv {
     }
 
     fn create(&self) -> Result<(), Error> {
-        let interpreter = interpreter_name();
-        let mut create = Command::new(&interpreter);
+        let name = interpreter_name();
+        // Tests use the environment as other users, who may be unable to follow links in this user's home.
+        let query = "import os, sys; print(os.path.realpath(sys.executable), end='')";
         // pyenv chooses the version by the working directory.
-        create.current_dir(paths::workspace()).args(["-m", "venv", "--clear"]).arg(&self.root);
-        match output_of(&mut create) {
-            Err(Error::Spawn { .. }) => Err(Error::Usage(format!(
-                "the Python package needs {interpreter} on PATH; install it, for example with pyenv"
-            ))),
-            result => result.map(drop),
-        }
+        let found = text_of(Command::new(&name).current_dir(paths::workspace()).args(["-c", query]));
+        let interpreter = found.map_err(|error| match error {
+            Error::Spawn { .. } => Error::Usage(format!("the Python package needs {name}; put it on PATH")),
+            other => other,
+        })?;
+        output_of(Command::new(interpreter).args(["-m", "venv", "--clear"]).arg(&self.root)).map(drop)
     }
 
     /// Returns the path of the interpreter from which the environment was made.
