@@ -8,6 +8,7 @@
 #include <limits.h>
 #include <linux/futex.h>
 #include <linux/magic.h>
+#include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>
 #include <stdint.h>
@@ -525,6 +526,52 @@ static void loads_between_timed_waits_see_a_change(void) {
     observe_mapping(loads_a_new_number_after_a_timed_wait, store_and_leave, BY_NOTHING);
 }
 
+/* The message is long, so that the call is still copying it when the other thread sees its start. */
+static volatile char long_message[60 << 10];
+
+static void *load_after_the_message(void *) {
+    while (long_message[0] == 0) loads_a_new_number();
+    CHECK(loads_a_new_number());
+    return NULL;
+}
+
+static void overwrite_and_send_a_message(void) {
+    /* The pause lets the loading thread start. No check depends on its length. */
+    usleep(20000);
+    overwrite_numbers();
+    long_message[0] = 1;
+    CHECK(write(replies[1], (void *)long_message, sizeof long_message) == sizeof long_message);
+}
+
+static void receive_while_a_thread_loads(void) {
+    long_message[0] = 0;
+    CHECK(pipe(replies) == 0);
+    pid_t changer = start_child(overwrite_and_send_a_message);
+    pthread_t loader;
+    CHECK(pthread_create(&loader, NULL, load_after_the_message, NULL) == 0);
+    CHECK(read(replies[0], (void *)long_message, sizeof long_message) > 0);
+    CHECK(pthread_join(loader, NULL) == 0 && wait_for_child(changer) == 0);
+    close_both(replies);
+}
+
+static void load_is_not_older_than_what_another_thread_has_received(void) {
+    for (int i = 0; i < 10; i++) with_mapping_in_each_file_system(receive_while_a_thread_loads);
+}
+
+static void take_a_write_lease_and_load(void) {
+    int file = open_file("numbers", O_RDONLY);
+    mapping = mmap(NULL, FILE_BYTES, PROT_READ, MAP_SHARED, file, 0);
+    CHECK(mapping != MAP_FAILED && (fcntl(file, F_SETLEASE, F_WRLCK) == 0 || errno == EAGAIN));
+    CHECK(!loads_a_new_number());
+}
+
+static void load_does_not_kill_the_holder_of_a_lease(void) {
+    CHECK(chdir(in_memory) == 0);
+    unlink("numbers");
+    write_numbers("numbers", O_EXCL, 0);
+    after_departure(take_a_write_lease_and_load);
+}
+
 static bool load_raises_sigbus(void) { return fault_of(false) == SIGBUS; }
 
 static void load_raises_sigbus_after_a_truncation(void) {
@@ -885,6 +932,8 @@ int main(int, char **argv) {
         SCENARIO(spinning_on_a_word_ends),
         SCENARIO(load_is_not_older_than_the_clock_reading_before_it),
         SCENARIO(loads_between_timed_waits_see_a_change),
+        SCENARIO(load_is_not_older_than_what_another_thread_has_received),
+        SCENARIO(load_does_not_kill_the_holder_of_a_lease),
         SCENARIO(load_raises_sigbus_after_a_truncation),
         SCENARIO(copy_does_not_block_a_writer),
         SCENARIO(new_mapping_shows_a_store_that_preceded_it),

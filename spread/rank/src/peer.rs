@@ -243,9 +243,10 @@ impl Peer {
             }
             Some(Err(error)) if !inbox.is_closed => {
                 std::thread::sleep(FAILURE_DELAY);
-                let rank = self.rank;
+                let (pid, rank) = (std::process::id(), self.rank);
                 report::fail(format!(
-                    "the connection to rank {rank} has ended ({error}); that rank may have failed, or the job is over"
+                    "process {pid} is killed, because its connection to rank {rank} has ended ({error}); that rank \
+                     may have failed, or the job is over"
                 ));
             }
             _ => {}

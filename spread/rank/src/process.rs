@@ -345,7 +345,10 @@ impl Process {
             table.own_usage().own.fetch_add(work, SeqCst);
         }
         if !self.settings.is_first_process() {
-            table.has_child_with_threads.store(true, SeqCst);
+            // If this process could not print its profile, the first process has to print the job's.
+            if report::has_stderr_of_job() || !self.settings.options.prints_profile {
+                table.has_child_with_threads.store(true, SeqCst);
+            }
         } else if report::CONSOLE.is_terminal() {
             let work = seconds(table.remote_work.load(SeqCst)) + home_user_seconds();
             let elapsed = seconds(clocks::now() - cluster(&self.settings).started);

@@ -250,7 +250,7 @@ impl Profiler {
             processes: Processes::so_far(),
             regions,
         };
-        if self.settings.options.prints_profile {
+        if self.settings.options.prints_profile && report::has_stderr_of_job() {
             report::CONSOLE.write(&profile.to_string());
         }
         if let Some(path) = &self.settings.options.profile_json

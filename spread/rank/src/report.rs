@@ -95,6 +95,11 @@ pub(crate) fn suppress_warnings() {
     ARE_WARNINGS_SUPPRESSED.store(true, SeqCst);
 }
 
+/// Returns whether the standard error is the job's, as opposed to a file or pipe that a script has chosen.
+pub(crate) fn has_stderr_of_job() -> bool {
+    !ARE_WARNINGS_SUPPRESSED.load(SeqCst)
+}
+
 /// A program that has closed its standard error may have got the same number for a file with its data.
 fn has_first_stderr() -> bool {
     let present = stderr_identity();

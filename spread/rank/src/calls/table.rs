@@ -408,7 +408,7 @@ fn processes(call: &Call) -> Option<Vec<Parameter>> {
     let of_child = |bytes| Flat(Region::output(bytes).written(Written::OnPositiveResult));
     Some(match call.number {
         SYS_getpid | SYS_getppid | SYS_gettid | SYS_getpgrp | SYS_getpgid | SYS_setpgid | SYS_getsid
-        | SYS_setsid | SYS_personality | SYS_unshare | SYS_setns | SYS_pidfd_open | SYS_pidfd_getfd
+        | SYS_setsid | SYS_personality | SYS_unshare | SYS_setns | SYS_pidfd_open
         | SYS_process_mrelease | SYS_munlockall | SYS_pkey_free => vec![],
         SYS_wait4 => vec![Value, of_child(size_of::<c_int>()), Value, of_child(size_of::<rusage>())],
         // The kernel fills only some fields, and returns zero whether or not it has found a child.

@@ -20,6 +20,8 @@ use crate::{curfew, job, lock, procfs, report, samples};
 const STEP_PAGE: usize = HOME_GATE - 2 * PAGE_BYTES;
 /// `hlt` causes SIGSEGV, which is never blocked.
 const HALT: u8 = 0xf4;
+/// With this flag, the processor traps after each instruction.
+const TRAP_FLAG: usize = 1 << 8;
 const RESTARTS_MAX: u32 = 8;
 
 impl Thread {
@@ -144,6 +146,9 @@ impl Thread {
         if accesses != 1 || is_fetch || !works_at_any_address(&instruction) {
             return None;
         }
+        if self.context.registers.flags & TRAP_FLAG != 0 {
+            return None;
+        }
         // libc names a robust mutex in the list before it takes it.
         if self.context.robust_list.has_shared_mutex() {
             return None;
@@ -162,10 +167,14 @@ impl Thread {
         let stop = self.runner.cpu.run(&mut self.context, self.signals.mask, || false);
         let is_done = self.context.registers.rip == STEP_PAGE + length;
         self.context.registers.rip = if is_done { start + length } else { start };
-        Some(match stop {
-            Stop::Fault(signal) if !is_done => Reason::Fault(signal),
-            _ => Reason::Stopped,
-        })
+        match stop {
+            Stop::Fault(mut signal) if !is_done && signal.address == STEP_PAGE => {
+                signal.address = start;
+                Some(Reason::Fault(signal))
+            }
+            Stop::Fault(signal) if !is_done => Some(Reason::Fault(signal)),
+            _ => Some(Reason::Stopped),
+        }
     }
 }
 

@@ -149,6 +149,18 @@ impl Thread {
                 memory::image::before_record_lock();
                 pass_on()
             }
+            // SciFS opens the files that a process has mapped, which would break the lease and signal its holder.
+            SYS_fcntl if (second as i32, third as i32) == (F_SETLEASE, F_WRLCK) => {
+                report::warn("F_SETLEASE has failed, because write leases are not available");
+                Err(Errno::AGAIN)
+            }
+            // The position of a descriptor lags while its process is away, so no other may take it unnoticed.
+            SYS_pidfd_getfd => {
+                report::warn(
+                    "pidfd_getfd has failed, because it is not available; pass descriptors over a socket",
+                );
+                Err(Errno::NOSYS)
+            }
             SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => {
                 report::warn("dup2 has failed, because SciFS uses that descriptor; choose one below 900");
                 Err(Errno::BUSY)

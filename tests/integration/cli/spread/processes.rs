@@ -234,6 +234,16 @@ fn warnings_stay_out_of_output_that_a_parent_captures() {
 }
 
 #[test]
+fn profile_stays_out_of_output_that_a_parent_captures() {
+    let hosts = hosts_with("captured-profile", "moves");
+    let script = b"#!/bin/sh\necho \"[$(moves threads_stay_together_and_take_turns 2>&1)]\"\n";
+    hosts.sandbox.file("bin/capture", script, 0o755);
+    let printed = hosts.run("--profile capture", 0);
+    assert!(!printed.stdout.contains("Profile of"), "{}", printed.stdout);
+    assert!(printed.stderr.contains("Profile of"), "{}", printed.stderr);
+}
+
+#[test]
 fn profile_counts_the_moves_and_round_trips_of_processes() {
     let hosts = Hosts::new("moves-profile");
     hosts.sandbox.file("bin/twice", b"#!/bin/sh\n/bin/echo one\n/bin/echo two\n", 0o755);

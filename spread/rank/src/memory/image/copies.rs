@@ -1,10 +1,10 @@
 //! Lets a process that is away read a shared mapping at full speed, while nobody can write its file.
 //!
-//! The worker fetches a *copy* of the mapping like any absent pages. Each time a thread leaves rank 0, that rank
-//! proves that the file is still unchanged, or else takes the copy away. The proof has two parts. The kernel
-//! grants a read lease only if nobody has the file open for writing, and an inotify watch notices any writer that
-//! has come and gone. The lease is returned at once, so it hardly delays a writer. As with any
-//! lease, an open(2) with `O_NONBLOCK` that meets it fails with `EAGAIN`.
+//! The worker fetches a *copy* of the mapping like any absent pages. Each time rank 0 sends it a thread or data,
+//! that rank proves that the file is still unchanged, or else takes the copy away. The proof has two parts. The
+//! kernel grants a read lease only if nobody has the file open for writing, and an inotify watch notices any writer
+//! that has come and gone. The lease is returned at once, so it hardly delays a writer. As with any lease, an
+//! open(2) with `O_NONBLOCK` that meets it fails with `EAGAIN`.
 
 use std::fs::File;
 use std::ops::Range;

@@ -199,6 +199,8 @@ impl Image {
 
     /// Supplies the pages of a write, and returns how many of its bytes can be written.
     fn prepare_write(&self, map: &mut Map, address: usize, bytes: usize) -> usize {
+        // Threads that are running in the worker see the data at once, and it may tell them of a change to a file.
+        self.verify_copies_in(map);
         let writable = address..address + map.accessible_bytes(address, bytes, libc::PROT_WRITE);
         while !writable.is_empty()
             && let Some(absent) = map.absent_in(&writable).first()

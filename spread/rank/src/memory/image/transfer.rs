@@ -190,12 +190,10 @@ impl Image {
         map.page_map = map.page_map.take().or_else(|| PageMap::open().ok());
         let entries = map.page_map.as_ref().and_then(|it| it.entries(&chunk).ok()).unwrap_or_default();
         let bytes = read_pages(&chunk, region);
-        if !is_moved(address) {
-            // A copy must not mix pages from before and after a change.
-            self.verify_copies_in(map);
-            if !map.absent.contains(&address) {
-                return true;
-            }
+        // No page may be newer than a copy, whether it belongs to that copy or to another file.
+        self.verify_copies_in(map);
+        if !map.absent.contains(&address) {
+            return true;
         }
         let supplied = chunk.start..chunk.start + bytes.len();
         if !supplied.contains(&address) {
