@@ -235,11 +235,16 @@ fn warnings_stay_out_of_output_that_a_parent_captures() {
 
 #[test]
 fn profile_stays_out_of_output_that_a_parent_captures() {
-    let hosts = hosts_with("captured-profile", "moves");
-    let script = b"#!/bin/sh\necho \"[$(moves threads_stay_together_and_take_turns 2>&1)]\"\n";
+    let hosts = Hosts::new("captured-profile");
+    hosts.compile("bin/primes", "gcc ../../examples/openmp/primes.c");
+    let script = b"#!/bin/sh\necho \"[$(primes 1000 2>&1)]\"\n";
     hosts.sandbox.file("bin/capture", script, 0o755);
     let printed = hosts.run("--profile capture", 0);
-    assert!(!printed.stdout.contains("Profile of"), "{}", printed.stdout);
+    assert!(
+        printed.stdout.contains("primes") && !printed.stdout.contains("Profile of"),
+        "{}",
+        printed.stdout
+    );
     assert!(printed.stderr.contains("Profile of"), "{}", printed.stderr);
 }
 
