@@ -16,11 +16,6 @@ pub(crate) fn configure() {
     // allocator would return them to the kernel in between and fault them in again.
     // SAFETY: no other thread exists yet.
     unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_purge_delay, 500) };
-    // With transparent huge pages, each of the daemon's threads would keep megabytes of unused heap resident.
-    // The crate's feature `no_thp` would forbid them with prctl(2), and so also for the daemon's frames and for
-    // every program that this command starts.
-    // SAFETY: no other thread exists yet.
-    unsafe { libmimalloc_sys::mi_option_set(libmimalloc_sys::mi_option_allow_thp, 0) };
 }
 
 /// Starts a thread that returns free memory, including that of exited threads. The allocator itself does so
