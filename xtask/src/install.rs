@@ -157,7 +157,9 @@ fn content(name: &str, origin: &Origin, built: &Path, prefix: &Path) -> Result<V
             let path = paths::workspace().join("packaging").join(name);
             let text = fs::read_to_string(&path).context(|| format!("read {}", path.display()))?;
             // Only /usr/lib is on the dynamic loader's path everywhere. Other programs record the directory.
-            let rpath = if prefix == Path::new("/usr") { "" } else { "-Wl,-rpath,${libdir} " };
+            // With the old kind of tag, which some linkers still choose, LD_LIBRARY_PATH would have no effect.
+            let rpath =
+                if prefix == Path::new("/usr") { "" } else { "-Wl,--enable-new-dtags,-rpath,${libdir} " };
             let text = text.replace("@PREFIX@", &prefix.to_string_lossy()).replace("@RPATH@", rpath);
             Ok(text.replace("@VERSION@", env!("CARGO_PKG_VERSION")).into_bytes())
         }
@@ -215,7 +217,7 @@ mod tests {
 
     #[test]
     fn programs_record_the_library_directory_unless_the_prefix_is_usr() {
-        for (prefix, flags) in [("/usr", ""), ("/usr/local", "-Wl,-rpath,${libdir} ")] {
+        for (prefix, flags) in [("/usr", ""), ("/usr/local", "-Wl,--enable-new-dtags,-rpath,${libdir} ")] {
             let file = content("", &Origin::Template("scifs.pc"), &paths::debug(), Path::new(prefix));
             let text = String::from_utf8(file.unwrap()).unwrap();
             assert!(text.contains(&format!("Libs: -L${{libdir}} {flags}-lscifs\n")), "{text}");

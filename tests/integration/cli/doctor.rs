@@ -88,7 +88,7 @@ fn each_obstacle_to_mounting_is_an_error_with_its_fix() {
 fn pkg_config_passes_only_if_a_program_built_with_it_loads_this_library() {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
     let built = libraries().display();
-    let rpath = "-Wl,-rpath,${libdir} ";
+    let rpath = "-Wl,--enable-new-dtags,-rpath,${libdir} ";
     for (flags, environment, status, fix) in [
         (rpath, "", "ok", ""),
         ("", "", "warning", "LD_LIBRARY_PATH"),
