@@ -645,6 +645,46 @@ static void copies_to_and_from_a_shared_mapping_are_exact(void) {
     }
 }
 
+static void check_address_and_exit(int, siginfo_t *signal, void *context) {
+    CHECK((greg_t)signal->si_addr == ((ucontext_t *)context)->uc_mcontext.gregs[REG_RIP]);
+    _exit(0);
+}
+
+static void divide_by_a_shared_zero(void) {
+    const struct sigaction action = {.sa_sigaction = check_address_and_exit, .sa_flags = SA_SIGINFO};
+    const int *zero = map_shared(1);
+    CHECK(sigaction(SIGFPE, &action, NULL) == 0);
+    __asm__ volatile("idivl %0" : : "m"(*zero) : "rax", "rdx");
+    CHECK(false);
+}
+
+static volatile sig_atomic_t traps;
+
+static void count_trap(int) { traps++; }
+
+/* The stack pointer skips the red zone, in which the compiler may have variables. */
+static int traps_around_a_load_from(const int *word) {
+    traps = 0;
+    __asm__ volatile("sub $128, %%rsp; pushf; orl $0x100, (%%rsp); popf; mov (%0), %%eax;"
+                     "pushf; andl $~0x100, (%%rsp); popf; add $128, %%rsp"
+                     :
+                     : "r"(word)
+                     : "rax", "cc", "memory");
+    return traps;
+}
+
+static void access_to_a_shared_mapping_traps_as_any_other(void) {
+    in_remote_child(divide_by_a_shared_zero);
+    CHECK(signal(SIGTRAP, count_trap) != SIG_ERR);
+    const int expected = traps_around_a_load_from(&(int){0});
+    CHECK(expected > 0 && traps_around_a_load_from(map_shared(1)) == expected);
+}
+
+static void descriptors_cannot_be_taken_unnoticed(void) {
+    long taken = syscall(SYS_pidfd_getfd, syscall(SYS_pidfd_open, getpid(), 0), STDOUT_FILENO, 0);
+    CHECK(is_native() || (taken == -1 && errno == ENOSYS));
+}
+
 static void copy_with_a_string_instruction(void) {
     char *shared = map_shared(1), *to = shared, *from = inherited;
     size_t count = PAGE;
@@ -708,6 +748,8 @@ int main(int, char **argv) {
         SCENARIO(new_mapping_shows_a_file_that_was_rewritten),
         SCENARIO(shared_semaphores_and_counters_lose_nothing),
         SCENARIO(copies_to_and_from_a_shared_mapping_are_exact),
+        SCENARIO(access_to_a_shared_mapping_traps_as_any_other),
+        SCENARIO(descriptors_cannot_be_taken_unnoticed),
         SCENARIO(process_brings_its_memory_when_it_needs_rank_0),
     };
     bool is_direct = argv[1] && strcmp(argv[1], "--direct") == 0;
