@@ -192,10 +192,6 @@ impl<T> RwLock<T> {
     pub fn is_locked(&self) -> bool {
         self.0.is_locked()
     }
-
-    pub fn is_locked_exclusive(&self) -> bool {
-        self.0.is_locked_exclusive()
-    }
 }
 
 /// A lock whose readers choose whether they queue behind a waiting writer.

@@ -118,6 +118,7 @@ impl KernelState {
 
     #[cfg(test)]
     pub(in crate::pager) fn is_blocking_inline_revocations(&self) -> bool {
-        self.inline_revocations.is_locked_exclusive()
+        // A writer that is still waiting keeps readers out too.
+        self.inline_revocations.try_read().is_none()
     }
 }
