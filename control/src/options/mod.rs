@@ -63,6 +63,8 @@ pub struct Options {
     pub encrypts_pages: bool,
     /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
+    /// `memory=` was given.
+    pub is_memory_chosen: bool,
     /// The directory for the pages that fit in no node's memory.
     pub spill_dir: Option<PathBuf>,
     pub secret: Option<PathBuf>,
@@ -221,6 +223,7 @@ impl OptionsBuilder {
             lanes: lanes_default(),
             encrypts_pages: true,
             memory_bytes: 0,
+            is_memory_chosen: false,
             spill_dir: None,
             secret: None,
             consistency: Consistency::Strict,

@@ -113,6 +113,7 @@ const OPTIONS: &[OptionSpec] = &[
     }),
     value("memory", "memory=4G", |builder, text| {
         builder.memory = Size::parse(text)?;
+        builder.options.is_memory_chosen = true;
         Ok(())
     }),
     value("spill", "spill=/var/tmp", |builder, text| {
