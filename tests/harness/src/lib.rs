@@ -5,6 +5,7 @@
 //!   kills its daemons, detaches its mounts and deletes it. If the owner is killed, a janitor process does so.
 //! - A [`Daemon`] is one node in the foreground, which can be paused, killed and started again.
 //! - A [`Cluster`] is a sandbox with numbered, mounted daemons that have joined each other.
+//! - A [`MemoryGroup`] is a control group that limits the memory of any of these, or of other processes.
 //!
 //! Functions that return no `Result` panic when they fail, which suits tests. Programs use the others.
 
@@ -14,6 +15,7 @@ mod daemon;
 mod expeller;
 pub mod files;
 mod janitor;
+mod memory_group;
 mod mounts;
 pub mod process;
 mod sandbox;
@@ -28,6 +30,7 @@ use std::time::Duration;
 pub use built::{libraries, scifs_program};
 pub use cluster::Cluster;
 pub use daemon::Daemon;
+pub use memory_group::MemoryGroup;
 pub use mounts::is_mounted;
 pub use process::{ChildGuard, assert_success, binary, is_running, run, run_within, signal};
 pub use sandbox::{NODE_OPTIONS, Sandbox};
