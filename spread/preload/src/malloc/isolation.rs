@@ -16,6 +16,9 @@ use scifs_spread_abi::{OwnPage, PAGE_BYTES};
 pub(super) const ARENA_BYTES: usize = 32 << 20;
 /// The arena takes at most one such part of the cluster's memory.
 const MEMORY_PARTS: usize = 16;
+/// A heap takes at most this much of the arena until its thread creates another. An interpreter has thousands
+/// of sites, and would use up the arena while it loads its modules.
+const ALLOWANCE_BYTES: usize = 4 << 20;
 /// A heap takes this many pages at once, so that threads seldom write to the arena's counter.
 const BATCH_PAGES: usize = 8;
 /// Larger objects have few neighbours anyway.
@@ -77,6 +80,8 @@ pub(super) struct Isolator {
     returns: &'static Returns,
     free_pages: *mut Header,
     unused_pages: Range<usize>,
+    /// What is left of [`ALLOWANCE_BYTES`].
+    allowance_bytes: usize,
     /// This is empty once the other heaps have taken all of it.
     arena: Range<usize>,
 }
@@ -92,6 +97,7 @@ impl Isolator {
             returns: &Box::leak(returns).0,
             free_pages: ptr::null_mut(),
             unused_pages: 0..0,
+            allowance_bytes: ALLOWANCE_BYTES,
             arena: arena_start..arena_start + ARENA_BYTES.min(memory_bytes / MEMORY_PARTS),
         }
     }
@@ -117,6 +123,7 @@ impl Isolator {
     /// Adds the freed objects to their sites' quotas again. This happens only when a thread is created, so
     /// that short-lived objects stay on the fast path. minimap2 makes new workers and pools for each batch.
     pub(super) fn renew(&mut self) {
+        self.allowance_bytes = ALLOWANCE_BYTES;
         for (quota, freed) in self.quotas.0.iter_mut().zip(&self.returns.objects) {
             if freed.load(Relaxed) > 0 {
                 *quota = quota.saturating_add(freed.swap(0, Relaxed));
@@ -146,7 +153,8 @@ impl Isolator {
         if let Some(header) = unsafe { self.free_pages.as_ref() } {
             return Some(std::mem::replace(&mut self.free_pages, header.next) as usize);
         }
-        if self.unused_pages.is_empty() && !self.arena.is_empty() {
+        if self.unused_pages.is_empty() && !self.arena.is_empty() && self.allowance_bytes > 0 {
+            self.allowance_bytes = self.allowance_bytes.saturating_sub(BATCH_PAGES * PAGE_BYTES);
             let start = self.arena.start + TAKEN_BYTES.fetch_add(BATCH_PAGES * PAGE_BYTES, Relaxed);
             let end = start + BATCH_PAGES * PAGE_BYTES;
             if end <= self.arena.end {
