@@ -4,6 +4,8 @@
 //! resuming where the previous search for that size stopped. A scan starts over only after the node has
 //! allocated an eighth of its memory, so each block costs a constant number of visits.
 
+use std::cell::Cell;
+
 use scifs_client::primitives::ThreadId;
 
 use crate::Error;
@@ -51,11 +53,14 @@ pub(crate) struct Allocator {
     pub(crate) is_black: bool,
     /// The bytes reserved since the caller last reset this.
     pub(crate) reserved_bytes: usize,
+    /// The thread has acquired chunks since the caller last reset this.
+    pub(crate) has_acquired: Cell<bool>,
 }
 
 impl Allocator {
     pub(crate) fn new(space: Space, me: ThreadId) -> Self {
-        Self { space, me, bins: [Bin::default(); CLASSES], is_black: false, reserved_bytes: 0 }
+        let bins = [Bin::default(); CLASSES];
+        Self { space, me, bins, is_black: false, reserved_bytes: 0, has_acquired: Cell::new(false) }
     }
 
     /// Allocates an object and returns its address.
@@ -143,10 +148,38 @@ impl Allocator {
         let Some((chunk, is_clean)) = chunks::acquire(region, &table, self.space, length) else {
             return Ok(None);
         };
+        self.has_acquired.set(true);
         let _chunk = chunk.lock()?;
         chunk.block(0).set_format(format, self.space);
         self.take(chunk.block(0), format);
         Ok(Some((chunk.start(), is_clean)))
+    }
+
+    /// Enlarges the object of a run in place, and returns false if there is no room. The space must not be
+    /// collected.
+    pub(crate) fn extend_run(&self, region: &Region, first: Chunk<'_>, size: usize) -> Result<bool, Error> {
+        let table = region.lock_chunk_table()?;
+        let _chunk = first.lock()?;
+        if !chunks::extend(region, &table, first, self.space, size.div_ceil(region.chunk_bytes())) {
+            return Ok(false);
+        }
+        self.has_acquired.set(true);
+        first.block(0).set_format(Format::Large { blocks: size.div_ceil(BLOCK_BYTES) }, self.space);
+        Ok(true)
+    }
+
+    /// Frees the object of a run, and gives all of its chunks the entry `free`. Unlike [`Self::free`], this
+    /// punches no hole.
+    pub(crate) fn release_run(&self, region: &Region, first: Chunk<'_>, free: Entry) -> Result<(), Error> {
+        let _table = region.lock_chunk_table()?;
+        let _chunk = first.lock()?;
+        if !self.clear_bit(first, first.start()) {
+            return Err(Error::NotAllocated { address: first.start() });
+        }
+        for index in first.index..first.index + first.entry().length() {
+            region.chunk(index).set_entry(free);
+        }
+        Ok(())
     }
 
     /// Becomes the owner of a block of small objects, or allocates a large object. Requires the chunk's lock.
@@ -181,7 +214,8 @@ impl Allocator {
         block.ok_or(Error::Exhausted { size: format.object_bytes() })
     }
 
-    fn release_all_empty(&mut self, region: &Region) -> Result<(), Error> {
+    /// Frees the chunks of all threads that hold no object.
+    pub(crate) fn release_all_empty(&mut self, region: &Region) -> Result<(), Error> {
         self.release(region);
         chunks::release_empty(region, region.used_chunks(0).map(|(chunk, ..)| chunk)).map(drop)
     }
@@ -338,6 +372,7 @@ impl<'r, 'a> Search<'r, 'a> {
         let table = self.region.lock_chunk_table()?;
         let chunk = chunks::acquire(self.region, &table, self.allocator.space, 1).map(|(chunk, _)| chunk);
         drop(table);
+        self.allocator.has_acquired.set(true);
         let own = self.own_entry();
         self.chunks.set(self.region.used_chunks(0).filter(|(_, entry, _)| *entry == own).count() as u64);
         Ok(chunk)

@@ -63,9 +63,29 @@ pub(crate) fn acquire<'r>(
     }
     region.chunk(first).set_entry(Entry::used(space, region.node, length));
     // The free chunks of one zone must not make the other exceed the heap's size in memory.
-    let occupied = || region.touched_chunks(0).filter(|chunk| chunk.entry() != Entry::CLEAN).count();
-    while is_lazy && occupied() > region.capacity && punch_next(region, table, 0).is_some() {}
+    while is_lazy && occupied(region) > region.capacity && punch_next(region, table, 0).is_some() {}
     Some((region.chunk(first), is_clean))
+}
+
+/// Lengthens the run that starts with `first`, unless a chunk after it is in use. Requires that chunk's lock.
+/// The heap must not be lazy.
+pub(crate) fn extend(region: &Region, _: &Guard<'_>, first: Chunk<'_>, space: Space, length: usize) -> bool {
+    let zone = region.zone_of(space);
+    let added = first.index + first.entry().length()..first.index + length;
+    if added.end > zone.end || added.clone().any(|index| region.chunk(index).entry().space().is_some()) {
+        return false;
+    }
+    zone.set_top(zone.top().max(added.end));
+    for index in added {
+        region.chunk(index).set_entry(Entry::dirty(region.node));
+    }
+    first.set_entry(Entry::used(space, region.node, length));
+    true
+}
+
+/// Counts the chunks that are in use, or free but dirty.
+pub(crate) fn occupied(region: &Region) -> usize {
+    region.touched_chunks(0).filter(|chunk| chunk.entry() != Entry::CLEAN).count()
 }
 
 /// Takes blocks away from dead processes. It asks the daemon once about each process.

@@ -1,6 +1,14 @@
 //! A heap in the anonymous memory of one process, for `scifs spread`, which shares all of that memory.
 //!
 //! Threads move between nodes there, so each thread counts as a node and has its own chunks.
+//!
+//! Programs such as LULESH allocate and free dozens of arrays in each step, so the heap keeps freed memory.
+//! How much it keeps depends on the cost of getting memory back:
+//!
+//! - In private memory, that is a page fault. Free chunks serve any thread and any size, and are returned to
+//!   the kernel before they would raise the heap's peak.
+//! - In shared memory, holes and the chunks of other threads cost round trips. Each thread therefore keeps the
+//!   runs that it has freed as *spares*.
 
 #![allow(unsafe_code)]
 
@@ -14,25 +22,45 @@ use rustix::thread::futex;
 use scifs_client::Errno;
 use scifs_client::primitives::{Clock, Host, ProcessId, ThreadId, Woken};
 
-use crate::Error;
 use crate::allocator::Allocator;
 use crate::memory::Memory;
-use crate::region::{Platform, Region, Space};
+use crate::region::{Chunk, Entry, Platform, Region, Space};
+use crate::{Error, chunks};
 
-/// A thread keeps this many freed runs of chunks, of up to this size. Freeing a run punches a hole, and
-/// programs such as LULESH allocate and free dozens of arrays in each step. glibc has the same size limit.
+/// In private memory, a larger run is returned to the kernel as soon as it is freed. glibc has the same limit.
+const KEPT_RUN_BYTES_MAX: usize = 32 << 20;
+/// Free chunks may raise the heap's peak by one such part. Searching for them then takes constant time for
+/// each chunk by which the heap grows.
+const SLACK_PARTS: usize = 32;
+/// A heap of this many chunks does not search for free ones.
+const CHUNK_LIMIT_MIN: usize = 4;
+/// The limit rises by one such part of the chunks that were returned to keep it. A loop whose steps cannot
+/// reuse each other's chunks thus soon stops faulting them in again.
+const RELENTING_PARTS: usize = 16;
+/// In shared memory, a thread keeps this many freed runs.
 const SPARES_MAX: usize = 24;
-const SPARE_BYTES_MAX: usize = 32 << 20;
+
+/// What a [`ThreadHeap`] must know about the memory of its process.
+#[derive(Clone, Copy, Debug)]
+pub struct Sharing {
+    /// Returns whether several nodes share the memory by now.
+    pub is_shared: fn() -> bool,
+    /// The total size of a thread's spares that may exceed 32 MiB each. NumPy allocates the result of each
+    /// operation anew.
+    pub large_spare_bytes_max: usize,
+}
 
 /// One thread's access to the heap. Its methods may use the global allocator.
 #[derive(Debug)]
 pub struct ThreadHeap {
     region: Region,
     allocator: Allocator,
+    sharing: Sharing,
+    /// The heap may occupy this many chunks before the thread returns the free ones.
+    chunk_limit: usize,
+    largest_freed_bytes: usize,
     /// The oldest is last. Unused entries are empty.
     spares: [Range<usize>; SPARES_MAX],
-    /// The total size of the spares that may exceed [`SPARE_BYTES_MAX`].
-    large_spare_bytes_max: usize,
 }
 
 impl ThreadHeap {
@@ -41,7 +69,7 @@ impl ThreadHeap {
     ///
     /// # Safety
     /// The addresses must belong to a private anonymous mapping that is never removed or used in other ways.
-    pub unsafe fn new(addresses: Range<usize>, thread: u32, forks: u32) -> Self {
+    pub unsafe fn new(addresses: Range<usize>, thread: u32, forks: u32, sharing: Sharing) -> Self {
         let process = ProcessId::new(u64::from(forks) + 1).expect("the number is positive");
         let me = ThreadId::new(process, thread);
         // SAFETY: guaranteed by the caller.
@@ -50,14 +78,11 @@ impl ThreadHeap {
         Self {
             region: Region::new(memory, addresses.len(), 1, thread, platform),
             allocator: Allocator::new(Space::Manual, me),
+            sharing,
+            chunk_limit: CHUNK_LIMIT_MIN,
+            largest_freed_bytes: 0,
             spares: Default::default(),
-            large_spare_bytes_max: 0,
         }
-    }
-
-    /// Also keeps larger runs, up to a total size. NumPy allocates the result of each operation anew.
-    pub fn with_large_spares(self, total_bytes_max: usize) -> Self {
-        Self { large_spare_bytes_max: total_bytes_max, ..self }
     }
 
     /// Returns the address of a new object, which is aligned as for [`crate::Heap::alloc`].
@@ -72,18 +97,55 @@ impl ThreadHeap {
     #[cold]
     fn allocate_slowly(&mut self, size: usize, is_zeroed: bool) -> Option<usize> {
         // Zeroing would touch all of a large array, of which the program may use little.
-        if size > self.region.chunk_bytes()
-            && (!is_zeroed || size <= SPARE_BYTES_MAX)
-            && let Some(spare) =
-                self.spares.iter_mut().find(|spare| (spare.len() / 2..=spare.len()).contains(&size))
-        {
-            let address = std::mem::take(spare).start;
+        let needs_hole = is_zeroed && size > KEPT_RUN_BYTES_MAX;
+        if !needs_hole && let Some(address) = self.take_spare(size) {
             if is_zeroed {
                 self.region.memory.zero(address, size);
             }
             return Some(address);
         }
-        self.allocator.allocate(&self.region, size, is_zeroed).ok()
+        // In shared memory, the free chunks of runs are holes already.
+        let punches = needs_hole && !(self.sharing.is_shared)();
+        let address = self.allocator.allocate(&self.region, size, is_zeroed && !punches).ok()?;
+        if punches && !self.punch_hole(address, size) {
+            self.region.memory.zero(address, size);
+        }
+        self.keep_limit();
+        Some(address)
+    }
+
+    fn take_spare(&mut self, size: usize) -> Option<usize> {
+        if size <= self.region.chunk_bytes() {
+            return None;
+        }
+        let spare = self.spares.iter_mut().find(|spare| (spare.len() / 2..=spare.len()).contains(&size))?;
+        Some(std::mem::take(spare).start)
+    }
+
+    /// Enlarges an object without moving it. Returns false if it is not a run, or if there is no room.
+    pub fn extend(&mut self, address: usize, size: usize) -> bool {
+        let Some((first, bytes)) = run_at(&self.region, address) else { return false };
+        let is_extended =
+            size <= bytes || self.allocator.extend_run(&self.region, first, size).unwrap_or(false);
+        self.keep_limit();
+        is_extended
+    }
+
+    /// Returns the memory of all free chunks if the heap has outgrown its limit. The program has not yet
+    /// touched the chunks that were just acquired, so the peak has not risen.
+    fn keep_limit(&mut self) {
+        if !self.allocator.has_acquired.take() || (self.sharing.is_shared)() {
+            return;
+        }
+        let before = chunks::occupied(&self.region);
+        if before <= self.chunk_limit {
+            return;
+        }
+        // After a failure, the chunks only stay occupied.
+        let _ = self.allocator.release_all_empty(&self.region).and_then(|()| chunks::trim(&self.region));
+        let needed = chunks::occupied(&self.region);
+        let relented = self.chunk_limit + before.saturating_sub(needed).div_ceil(RELENTING_PARTS);
+        self.chunk_limit = relented.max(needed + needed / SLACK_PARTS);
     }
 
     /// Frees an object of any thread. Returns false if there is none at the address.
@@ -94,26 +156,55 @@ impl ThreadHeap {
 
     #[cold]
     fn free_run(&mut self, address: usize) -> bool {
-        let Some(bytes) = self.usable_size(address) else { return false };
+        let Some((first, bytes)) = run_at(&self.region, address) else { return false };
         if self.spares.iter().any(|spare| spare.start == address) {
             return false;
         }
-        let is_own =
-            self.region.chunk_of(address).is_some_and(|chunk| chunk.entry().node() == self.region.node);
-        let large_bytes: usize = self.spares.iter().map(Range::len).filter(|it| *it > SPARE_BYTES_MAX).sum();
-        if !is_own || (bytes > SPARE_BYTES_MAX && large_bytes + bytes > self.large_spare_bytes_max) {
-            return self.allocator.free(&self.region, address).is_ok();
+        if (self.sharing.is_shared)() {
+            let is_own = first.entry().node() == self.region.node;
+            let unwanted = if is_own { self.add_spare(address..address + bytes) } else { Some(address) };
+            return unwanted.is_none_or(|address| self.allocator.free(&self.region, address).is_ok());
+        }
+        // The limit does not see what the program maps itself, as Python does for its objects. A run is
+        // therefore kept only if its size recurs, which is not so for the buffer of an input file.
+        let is_kept = bytes <= self.largest_freed_bytes;
+        if bytes <= KEPT_RUN_BYTES_MAX {
+            self.largest_freed_bytes = self.largest_freed_bytes.max(bytes);
+        }
+        let is_clean =
+            !is_kept && self.punch_hole(address, first.entry().length() * self.region.chunk_bytes());
+        let free = if is_clean { Entry::CLEAN } else { Entry::dirty(self.region.node) };
+        self.allocator.release_run(&self.region, first, free).is_ok()
+    }
+
+    /// Keeps a freed run. Returns the address of a run for which there is no room, which may be this one.
+    fn add_spare(&mut self, run: Range<usize>) -> Option<usize> {
+        let is_large = |bytes: &usize| *bytes > KEPT_RUN_BYTES_MAX;
+        let large_bytes: usize = self.spares.iter().map(Range::len).filter(is_large).sum();
+        if is_large(&run.len()) && large_bytes + run.len() > self.sharing.large_spare_bytes_max {
+            return Some(run.start);
         }
         let last = self.spares.iter().position(Range::is_empty).unwrap_or(SPARES_MAX - 1);
         self.spares[..=last].rotate_right(1);
-        let evicted = std::mem::replace(&mut self.spares[0], address..address + bytes);
-        evicted.is_empty() || self.allocator.free(&self.region, evicted.start).is_ok()
+        let evicted = std::mem::replace(&mut self.spares[0], run);
+        (!evicted.is_empty()).then_some(evicted.start)
+    }
+
+    /// Discards the contents of a run. This fails if the program has locked its pages.
+    fn punch_hole(&self, address: usize, bytes: usize) -> bool {
+        self.region.platform.punch_hole(address - self.region.memory.base(), bytes).is_ok()
     }
 
     /// Returns the number of bytes that the object at an address can hold.
     pub fn usable_size(&self, address: usize) -> Option<usize> {
         self.region.object_at(address).map(|(_, bytes)| bytes)
     }
+}
+
+/// Returns the first chunk and the size of the object at an address, if that object spans several chunks.
+fn run_at(region: &Region, address: usize) -> Option<(Chunk<'_>, usize)> {
+    let first = region.chunk_of(address).filter(|chunk| chunk.entry().length() > 1)?;
+    Some((first, region.object_at(address)?.1))
 }
 
 #[derive(Debug)]
@@ -132,7 +223,7 @@ impl Platform for Anonymous {
     }
 
     fn punch_hole(&self, offset: usize, bytes: usize) -> Result<(), Errno> {
-        // SAFETY: the heap punches only its own free chunks.
+        // SAFETY: the heap punches only chunks whose contents nobody needs.
         unsafe { madvise((self.base + offset) as *mut _, bytes, Advice::LinuxDontNeed) }
     }
 

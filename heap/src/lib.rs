@@ -52,7 +52,7 @@ mod transaction;
 mod types;
 
 pub use compact::{Compaction, Conventions, Fixups};
-pub use embedded::ThreadHeap;
+pub use embedded::{Sharing, ThreadHeap};
 pub use error::Error;
 pub use file::{OpenOptions, Writers};
 pub use heap::Heap;

@@ -48,6 +48,18 @@ static void isolated_objects_are_ordinary() {
     }
 }
 
+/* A hole would cost round trips. The contents show that none was punched. */
+static void freed_array_stays_in_shared_memory() {
+    on_remote_thread([] {
+        for (char round = 0; round < 2; round++) {
+            volatile char *volatile array = (char *)malloc(8 * MIB);
+            CHECK(round == 0 || array[0] == 7 || is_native());
+            array[0] = 7;
+            free((void *)array);
+        }
+    });
+}
+
 static void contended_object() {
     long *counter = make_counter();
     for (int round = 0; round < 300; round++) {
@@ -62,7 +74,8 @@ static void statistics() { CHECK(mallinfo2().uordblks <= SIZE_MAX / 2); }
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(each_batch_gets_its_own_pages), SCENARIO(many_objects_are_packed),
-        SCENARIO(isolated_objects_are_ordinary), SCENARIO(contended_object), SCENARIO(statistics),
+        SCENARIO(isolated_objects_are_ordinary), SCENARIO(freed_array_stays_in_shared_memory),
+        SCENARIO(contended_object), SCENARIO(statistics),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
 }

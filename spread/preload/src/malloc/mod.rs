@@ -15,10 +15,10 @@ use std::ops::Range;
 use std::ptr;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
 use isolation::{ARENA_BYTES, Isolator, Site};
-use scifs_heap::ThreadHeap;
+use scifs_heap::{Sharing, ThreadHeap};
 use scifs_spread_abi::{OwnPage, PAGE_BYTES};
 
 use crate::sys::{self, ExitHook, Original};
@@ -38,10 +38,12 @@ const BYPASSED: usize = 2;
 const DEFAULT_ALIGNMENT: usize = align_of::<libc::max_align_t>();
 /// Smaller requests are not compared with the cluster's memory, and do not grow in advance.
 const LARGE_BYTES_MIN: usize = 64 << 10;
-/// The large runs that all threads keep after `free` fill at most one such part of the memory.
+/// The large runs that all threads keep after `free` fill at most one such part of the shared memory.
 const SPARE_MEMORY_PARTS: usize = 16;
-/// `realloc` frees the old memory in such steps, because the cluster may have no room for both copies.
-const MOVE_STEP_BYTES: usize = 64 << 20;
+/// `realloc` frees the old memory in such steps, because there may be no room for both copies. In shared
+/// memory, each step costs round trips.
+const PRIVATE_MOVE_STEP_BYTES: usize = 4 << 20;
+const SHARED_MOVE_STEP_BYTES: usize = 64 << 20;
 
 /// The addresses of the shared heap. The arena of isolated objects follows them.
 static ADDRESSES: LazyLock<Range<usize>> = LazyLock::new(|| {
@@ -54,6 +56,7 @@ static ADDRESSES: LazyLock<Range<usize>> = LazyLock::new(|| {
 });
 static THREADS: AtomicU32 = AtomicU32::new(0);
 static FORKS: AtomicU32 = AtomicU32::new(0);
+static HAS_SPREAD: AtomicBool = AtomicBool::new(false);
 /// The heaps of threads that have exited, or zeros. It has no lock, which a forked child might find held.
 static IDLE: OwnPage<[AtomicUsize; 4096]> = OwnPage([const { AtomicUsize::new(0) }; _]);
 static EXIT_HOOK: ExitHook = ExitHook::new(on_thread_exit);
@@ -139,11 +142,12 @@ impl Heap {
         let has_several_ranks = threads.clone().nth(1) != Some(0);
         let number = THREADS.fetch_add(1, SeqCst) + 1;
         let forks = FORKS.load(SeqCst);
+        let large_spare_bytes_max =
+            memory_bytes() / SPARE_MEMORY_PARTS / threads.clone().sum::<usize>().max(1);
+        let sharing = Sharing { is_shared, large_spare_bytes_max };
         Self {
             // SAFETY: the addresses were mapped for this purpose.
-            objects: unsafe { ThreadHeap::new(ADDRESSES.clone(), number, forks) }.with_large_spares(
-                memory_bytes() / SPARE_MEMORY_PARTS / threads.clone().sum::<usize>().max(1),
-            ),
+            objects: unsafe { ThreadHeap::new(ADDRESSES.clone(), number, forks, sharing) },
             // A forked child's threads all run on one machine.
             isolator: if has_several_ranks && forks == 0 {
                 Isolator::new(ADDRESSES.end, memory_bytes(), threads.sum())
@@ -188,6 +192,15 @@ impl Heap {
             sys::board().sites.record(addresses, callers::starting_at(request.caller));
         }
         Some(object)
+    }
+
+    /// Enlarges an object in place, and returns whether that was possible.
+    fn extend(&mut self, object: usize, size: usize, caller: usize) -> bool {
+        let is_extended = self.objects.extend(object, size);
+        if is_extended && self.is_profiled {
+            sys::board().sites.record(object..object + size, callers::starting_at(caller));
+        }
+        is_extended
     }
 }
 
@@ -245,6 +258,7 @@ extern "C" fn on_thread_exit(_: *mut c_void) {
 /// Gives a forked child a new identity, so that it takes over the locks of the threads that it lacks.
 pub(crate) fn forget_parent() {
     FORKS.fetch_add(1, SeqCst);
+    HAS_SPREAD.store(false, Relaxed);
     slot().set(NEW);
     // Each page that a child writes is copied, and there cannot be more idle heaps than have been created.
     for idle in IDLE.iter().take(THREADS.load(SeqCst) as usize).filter(|idle| idle.load(SeqCst) != 0) {
@@ -278,6 +292,14 @@ fn allocate(request: Request) -> *mut c_void {
         Some(None) => exhausted(),
         None => __libc_calloc(1, size),
     }
+}
+
+/// Returns whether the process is known to share its memory. It stays shared when the threads return.
+fn is_shared() -> bool {
+    if !HAS_SPREAD.load(Relaxed) && sys::is_spread() {
+        HAS_SPREAD.store(true, Relaxed);
+    }
+    HAS_SPREAD.load(Relaxed)
 }
 
 fn memory_bytes() -> usize {
@@ -367,21 +389,38 @@ unsafe extern "C" fn realloc_for(object: *mut c_void, size: usize, caller: usize
         }
         // Programs grow large buffers in small steps, because glibc does that without copying.
         let is_growing = room >= LARGE_BYTES_MIN && size > room;
-        let moved = malloc_for(
-            if is_growing { size.max((room + room / 4).min(memory_bytes())) } else { size },
-            caller,
-        );
+        let wanted = if is_growing { size.max((room + room / 4).min(memory_bytes())) } else { size };
+        if is_growing
+            && size <= memory_bytes()
+            && with_heap(|heap| heap.extend(object as usize, wanted, caller)) == Some(true)
+        {
+            return object;
+        }
+        let moved = malloc_for(wanted, caller);
         if !moved.is_null() {
-            for start in (0..room.min(size)).step_by(MOVE_STEP_BYTES) {
-                let bytes = MOVE_STEP_BYTES.min(room.min(size) - start);
-                moved.add(start).copy_from_nonoverlapping(object.add(start), bytes);
-                if bytes == MOVE_STEP_BYTES {
-                    libc::madvise(object.add(start), bytes, libc::MADV_DONTNEED);
-                }
-            }
+            move_contents(object, moved, room.min(size));
             free(object);
         }
         moved
+    }
+}
+
+/// Copies an object that is about to be freed. If it is large, its pages are freed on the way.
+///
+/// # Safety
+/// The caller must own two distinct objects of at least this size.
+unsafe fn move_contents(old: *mut c_void, new: *mut c_void, size: usize) {
+    let is_costly = size >= PRIVATE_MOVE_STEP_BYTES && is_shared();
+    let step = if is_costly { SHARED_MOVE_STEP_BYTES } else { PRIVATE_MOVE_STEP_BYTES };
+    for start in (0..size).step_by(step) {
+        let bytes = step.min(size - start);
+        // SAFETY: guaranteed by the caller. An object with a whole step starts at a page.
+        unsafe {
+            new.add(start).copy_from_nonoverlapping(old.add(start), bytes);
+            if bytes == step {
+                libc::madvise(old.add(start), bytes, libc::MADV_DONTNEED);
+            }
+        }
     }
 }
 
@@ -399,9 +438,10 @@ unsafe extern "C" fn malloc_usable_size(object: *mut c_void) -> usize {
         }
     }
     let measure = |heap: &ThreadHeap| heap.usable_size(object as usize);
+    let sharing = Sharing { is_shared, large_spare_bytes_max: 0 };
     // SAFETY: the addresses were mapped for the heap. This view only reads, so it needs no number of its own.
     let size = with_heap(|heap| measure(&heap.objects))
-        .unwrap_or_else(|| measure(&unsafe { ThreadHeap::new(ADDRESSES.clone(), 1, 0) }));
+        .unwrap_or_else(|| measure(&unsafe { ThreadHeap::new(ADDRESSES.clone(), 1, 0, sharing) }));
     size.unwrap_or_else(|| reject(object))
 }
 

@@ -28,6 +28,13 @@ fn fork_copies_nothing_and_files_are_mapped() {
 }
 
 #[test]
+fn malloc_takes_little_more_memory_than_the_program_uses() {
+    let hosts = Hosts::new("private-footprint");
+    hosts.compile_without_openmp("bin/footprint", "gcc footprint.c -fno-builtin");
+    hosts.assert_native_output("", "", "footprint");
+}
+
+#[test]
 fn memory_calls_behave_as_they_do_natively_in_private_memory() {
     let hosts = Hosts::new("private-mappings");
     hosts.compile_without_openmp("bin/mappings", "gcc mappings.c");
