@@ -18,6 +18,7 @@ mod report;
 mod restart;
 mod testbed;
 mod worker;
+mod working_set;
 
 use std::process::ExitCode;
 
@@ -50,6 +51,8 @@ enum Command {
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves, and the time to join.
     Membership(membership::Options),
     /// Compare a working set of three times the memory of a node with tmpfs.
+    WorkingSet(working_set::Options),
+    /// Compare real programs that have a part of their memory on another host with local memory and swap.
     Memory(memory::Options),
     /// Compare the mutex and the shared heap with glibc, and measure collector pauses.
     Heap(heap::Options),
@@ -95,6 +98,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Pages(options) => pages::compare(options),
         Command::Files(options) => files::compare(options),
         Command::Membership(options) => membership::compare(options),
+        Command::WorkingSet(options) => working_set::compare(options),
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),
         Command::Transactions(options) => heap::transactions::compare(options),

@@ -7,7 +7,7 @@ use crate::cargo::build_products;
 use crate::error::Error;
 use crate::python::Venv;
 use crate::setup::{self, Capability};
-use crate::{java, paths, progress};
+use crate::{java, paths, progress, root};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -36,6 +36,8 @@ enum Benchmark {
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
     /// A working set of three times the memory of a node, compared with tmpfs
+    WorkingSet,
+    /// Real programs with half of their memory on another host, compared with local memory and swap
     Memory,
     /// The mutex and the shared heap, compared with glibc, and collector pauses
     Heap,
@@ -75,6 +77,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Pages, Fabric::Rdma),
     (Benchmark::Files, Fabric::Tcp),
     (Benchmark::Membership, Fabric::Tcp),
+    (Benchmark::WorkingSet, Fabric::Tcp),
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Transactions, Fabric::Tcp),
@@ -90,6 +93,8 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
 
 /// The options of the other benchmarks that `speed-up`, `jvm`, `python` and `go` also accept.
 const COMMON_OPTIONS: [&str; 1] = ["--json"];
+
+const MEMORY_REQUIREMENTS: &str = "bench/python/requirements-memory.txt";
 
 /// Each of the two polling receive threads needs its own CPU.
 const GUEST_CPUS: &str = "2";
@@ -158,7 +163,8 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Pages => "pages",
         Benchmark::Files => "files",
         Benchmark::Membership => "membership",
-        Benchmark::Memory => "memory",
+        Benchmark::WorkingSet => "working-set",
+        Benchmark::Memory => return memory_command(),
         Benchmark::Heap => "heap",
         Benchmark::Transactions => "transactions",
         Benchmark::Events => "events",
@@ -216,6 +222,17 @@ fn java_command(scifs: &Path) -> Command {
     command.arg("--work").arg(paths::target().join("bench-applications"));
     command.current_dir(paths::workspace());
     command
+}
+
+/// Creating hosts, cgroups and swap space needs root. The measured programs run as an ordinary user.
+fn memory_command() -> Result<Command, Error> {
+    setup::ensure(&[Capability::Hosts, Capability::Languages])?;
+    let _spinner = progress::announce("installing pandas, SciPy and scikit-learn".into());
+    let venv = Venv::ensure()?;
+    let mut command = root::command(&program().to_string_lossy());
+    command.arg("memory").arg("--python").arg(venv.base_interpreter()?);
+    command.arg("--packages").arg(venv.install_apart(MEMORY_REQUIREMENTS, "bench-memory")?);
+    Ok(command)
 }
 
 fn python_command() -> Result<Command, Error> {

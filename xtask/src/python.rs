@@ -84,6 +84,25 @@ impl Venv {
         Ok(command)
     }
 
+    /// Returns the directory `name` in `target/tools` with the packages of a file of requirements, for
+    /// `PYTHONPATH`. The tests do not need them, so they are not part of the environment.
+    pub(crate) fn install_apart(&self, requirements: &str, name: &str) -> Result<PathBuf, Error> {
+        let _lock = paths::lock(name)?;
+        let dir = paths::target().join("tools").join(name).join(interpreter_name());
+        let installed = dir.join("requirements.txt");
+        let wanted =
+            fs::read(paths::workspace().join(requirements)).context(|| format!("read {requirements}"))?;
+        if fs::read(&installed).ok().as_ref() != Some(&wanted) {
+            paths::remove_dir(&dir)?;
+            let mut pip = self.command("pip");
+            // The packages' users may be unable to write bytecode, so it must be compiled beside the sources.
+            pip.env_remove("PYTHONPYCACHEPREFIX");
+            output_of(pip.args(["install", "--requirement", requirements, "--target"]).arg(&dir))?;
+            fs::write(&installed, wanted).context(|| format!("write {}", installed.display()))?;
+        }
+        Ok(dir)
+    }
+
     /// Returns a directory with the wheels of the pinned tools and Ray, for installing without a network.
     pub(crate) fn download(&self) -> Result<PathBuf, Error> {
         let wheels = self.root.join("wheels");

@@ -1,5 +1,5 @@
-//! Runs the pages, files and transactions benchmarks. Checks the reports, and that no mount or directory is
-//! left behind however a run ends.
+//! Runs the pages, files, memory and transactions benchmarks. Checks the reports, and that no mount or
+//! directory is left behind however a run ends.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -80,6 +80,19 @@ fn every_workload_on_files_reports_a_baseline() {
 fn every_transaction_workload_reports_a_baseline() {
     let tmp = TempDir::new("transactions");
     assert_eq!(lines_of(&mut tmp.bench(scifs(), &["transactions", "--rounds=1"])).len(), 3);
+    assert_eq!(tmp.leftovers(), [""; 0]);
+}
+
+#[test]
+fn programs_on_two_hosts_are_compared_with_local_memory() {
+    let tmp = TempDir::new("memory");
+    let arguments =
+        ["memory", "--rounds=1", "--only=sort,threads", "--share=all", "--link=loopback", "--json"];
+    let stdout = assert_success(&tmp.bench(scifs(), &arguments).output().unwrap(), "the benchmark");
+    let report: Value = serde_json::from_str(&stdout).unwrap();
+    let lines = report["lines"].as_array().unwrap();
+    assert_eq!(lines.len(), 3);
+    assert!(lines.iter().all(|line| line["scifs"]["peak_mib"].as_f64() > Some(0.0)), "{report:#}");
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 

@@ -160,8 +160,8 @@ pub(super) fn check_coverage(runner: &Runner, selections: impl Iterator<Item = T
 }
 
 fn prepare_host() -> Result<(), Error> {
-    use Capability::{Bindfs, Lmdb, Monitoring, Mpi, Namespaces, Nbd};
-    setup::ensure(&[Mpi, Nbd, Monitoring, Namespaces, Bindfs, Lmdb])
+    use Capability::{Bindfs, Languages, Lmdb, Monitoring, Mpi, Namespaces, Nbd};
+    setup::ensure(&[Mpi, Nbd, Monitoring, Namespaces, Bindfs, Lmdb, Languages])
 }
 
 /// Many of these tests wait for timeouts, so more of them run at once than a small machine has CPUs.

@@ -59,7 +59,7 @@ const USES: &[(&[&str], &[Part])] = &[
     (&["python/benchmarks"], &[PYTHON, BENCH]),
     (&["whiteboard"], &[PYTHON, EXAMPLES]),
     (&["wheel"], &[WHEEL, PYTHON, JAVA, SPREAD, EXAMPLES]),
-    (&["benchmarks"], &[BENCH, NBD, EXAMPLES]),
+    (&["benchmarks"], &[BENCH, NBD, EXAMPLES, SPREAD, HOSTS]),
     (&["speed-up"], &[BENCH, SPREAD, HOSTS]),
     (&["soak"], &[&["tests/soak"], TEST_CRATE, JAVA, SPREAD, EXAMPLES]),
     (&["ssh"], &[HOSTS, JAVA, SPREAD, PYTHON, EXAMPLES, JOB]),
