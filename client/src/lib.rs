@@ -43,7 +43,7 @@ pub use api::checkpoint::{JOB_VARIABLE, checkpoint};
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount, node_of};
 pub use api::segment::{Access, Guard, Segment};
-pub use api::{attach, messages, program, ranges, raw, remote, threads, watch};
+pub use api::{attach, gateway, messages, program, ranges, raw, remote, threads, watch};
 pub use error::{Error, Why, advice};
 pub use mapping::inherit::recreates_mappings;
 pub use primitives::Woken;

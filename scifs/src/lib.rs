@@ -5,6 +5,7 @@
 //! - [`daemon`]: assembles the modules below into a running node.
 //! - [`checkpoint`]: consistent cuts of the file system, and their images on disk.
 //! - [`fuse`]: serves file system requests from the kernel.
+//! - [`gateway`]: reads and writes a file for a process that connects over TCP.
 //! - [`services`]: what every node runs, with or without a mount.
 //! - [`vm`]: the fast path, which serves page faults through userfaultfd.
 //! - [`sync`]: cluster-wide file locks, futexes and barriers.
@@ -22,6 +23,7 @@ pub mod daemon;
 mod expiry;
 mod failpoint;
 pub mod fuse;
+pub mod gateway;
 pub mod namespace;
 pub mod pager;
 pub mod peers;

@@ -117,6 +117,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
     Ok(Plan {
         mount: MountConfig {
             node: node_config(&options)?,
+            is_memory_chosen: options.is_memory_chosen,
             state: options.state,
             spill_dir: options.spill_dir,
             mountpoint,

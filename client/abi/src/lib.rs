@@ -164,7 +164,8 @@ macro_rules! byte_conversions {
     )*};
 }
 
-// The module follows the macro, which it uses.
+// The modules follow the macro, which they use.
+pub mod gateway;
 pub mod messages;
 
 byte_conversions! {

@@ -2,6 +2,7 @@
 
 pub mod attach;
 pub(crate) mod checkpoint;
+pub mod gateway;
 pub(crate) mod map;
 mod memory;
 pub mod messages;

@@ -95,3 +95,12 @@ pub(crate) fn watch(file: BorrowedFd<'_>, request: &mut abi::Watch) -> Result<()
     // SAFETY: the structure has the size encoded in the ioctl number, and any contents are valid.
     unsafe { raw(file.as_raw_fd(), request) }.map(drop).map_err(from_nix)
 }
+
+read_ioctl!(stores, abi::gateway::STORES, abi::gateway::StoreList);
+read_ioctl!(configured_memory, abi::gateway::CONFIGURED_MEMORY, u64);
+
+pub(crate) fn ticket(file: BorrowedFd<'_>, form: &mut abi::gateway::TicketForm) -> Result<(), Errno> {
+    nix::ioctl_readwrite_bad!(raw, abi::gateway::TICKET, abi::gateway::TicketForm);
+    // SAFETY: the structure has the size encoded in the ioctl number, and any contents are valid.
+    unsafe { raw(file.as_raw_fd(), form) }.map(drop).map_err(from_nix)
+}

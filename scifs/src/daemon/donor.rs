@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use scifs_control::options::StateConfig;
 use scifs_control::reports::damage::{DamageDetail, DamageReport, MemberScrub};
@@ -21,6 +22,7 @@ use super::state_dir::{StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{Image, ImageError};
+use crate::gateway::Gateway;
 use crate::namespace::{RootAttrs, Time};
 use crate::peers::FOUNDER;
 use crate::services::NodeServices;
@@ -123,7 +125,8 @@ impl Donor {
         startup: &Arc<Startup>,
     ) -> Result<Self, StartError> {
         let timeout = config.failure_timeout * REQUEST_TIMEOUT_FACTOR;
-        let hooks = DaemonHooks::new(root_attrs, timeout, service_config, startup);
+        let gateway = Gateway::new(Duration::from_micros(config.spin_us));
+        let hooks = DaemonHooks::new(root_attrs, timeout, service_config, startup, gateway);
         let node_hooks = Arc::clone(&hooks);
         let node = Arc::new(Node::start(config, node_hooks)?);
         hooks.wait_until_ready(node.config().failure_timeout);

@@ -14,6 +14,7 @@ use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View
 use scios::metrics::Registry;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use scios::timer::poll_until;
+use scios::verbs::Guests;
 
 use super::departure::Expulsions;
 use super::drain::DrainService;
@@ -24,12 +25,14 @@ use super::roster::Roster;
 use super::shutdown::ShutdownService;
 use super::startup::Startup;
 use crate::checkpoint::cut::CutService;
+use crate::gateway::Gateway;
 use crate::namespace::RootAttrs;
 use crate::pager::{FileTable, RetainedPages};
 use crate::services::{Frontend, NoFrontend, NodeServices, NodeState};
 
 /// Creates the front end of a node. That needs the node's memory, which exists only once it has started.
-pub(super) type StartFrontend = Box<dyn Fn(&NodeState) -> Result<Arc<dyn Frontend>, String> + Send + Sync>;
+pub(super) type StartFrontend =
+    Box<dyn Fn(&NodeState, &Arc<Gateway>) -> Result<Arc<dyn Frontend>, String> + Send + Sync>;
 
 /// What distinguishes the services of a node with a mount. The default is for a node without one.
 pub(super) struct ServiceConfig {
@@ -42,7 +45,7 @@ impl Default for ServiceConfig {
     fn default() -> Self {
         Self {
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
-            start_frontend: Box::new(|_| Ok(Arc::new(NoFrontend))),
+            start_frontend: Box::new(|_, _| Ok(Arc::new(NoFrontend))),
         }
     }
 }
@@ -69,6 +72,7 @@ pub(super) struct DaemonHooks {
     startup_error: Mutex<Option<String>>,
     expulsions: Mutex<Expulsions>,
     startup: Arc<Startup>,
+    gateway: Arc<Gateway>,
     pub(super) roster: Arc<Roster>,
     pub(super) drain: Arc<DrainService>,
     pub(super) monitor: Arc<Monitor>,
@@ -81,6 +85,7 @@ impl DaemonHooks {
         timeout: Duration,
         config: ServiceConfig,
         startup: &Arc<Startup>,
+        gateway: Arc<Gateway>,
     ) -> Arc<Self> {
         Arc::new(Self {
             root_attrs,
@@ -94,6 +99,7 @@ impl DaemonHooks {
             startup_error: Mutex::default(),
             expulsions: Mutex::default(),
             startup: Arc::clone(startup),
+            gateway,
             roster: Arc::default(),
             drain: DrainService::new(),
             monitor: Monitor::new(),
@@ -128,7 +134,8 @@ impl DaemonHooks {
             return Ok(shared);
         }
         let state = NodeState::new(context.memory, context.is_client);
-        let frontend = (self.config.start_frontend)(&state)?;
+        let frontend = (self.config.start_frontend)(&state, &self.gateway)?;
+        self.gateway.attach(&state, context.registry);
         let service = NodeServices::start(state, frontend)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         let service = Arc::new(service);
@@ -148,6 +155,7 @@ impl DaemonHooks {
         context.rpc.serve(&self.shutdown, ShutdownService::on_step);
         context.rpc.serve(&self.drain, DrainService::on_step);
         shared.cuts.serve(context.rpc);
+        self.gateway.serve(context.rpc);
         self.monitor.serve(context.rpc, &shared.service);
         let settings = (&self.root_attrs, self.timeout);
         let services = IncarnationServices::new(context, shared.service.files(), mappers, observer, settings)
@@ -237,6 +245,10 @@ impl fmt::Debug for DaemonHooks {
 }
 
 impl MembershipHooks for DaemonHooks {
+    fn guests(&self) -> Option<Arc<dyn Guests>> {
+        Some(Arc::clone(&self.gateway) as _)
+    }
+
     fn on_start(&self, context: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         match self.start_incarnation(context) {
             Ok(incarnation) => {

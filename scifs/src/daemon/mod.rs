@@ -44,6 +44,8 @@ pub use state_dir::StateError;
 #[derive(Clone, Debug)]
 pub struct MountConfig {
     pub node: NodeConfig,
+    /// `memory=` was given.
+    pub is_memory_chosen: bool,
     pub state: Option<StateConfig>,
     pub spill_dir: Option<PathBuf>,
     pub mountpoint: PathBuf,
@@ -99,6 +101,7 @@ impl Mount {
             is_caching: config.is_caching,
             workers,
             fault_threads: config.node.lanes.into(),
+            default_memory_bytes: (!config.is_memory_chosen).then_some(config.node.memory_bytes),
         };
         if let Some(state) = &config.state {
             state_dir::check_outside(&state.dir, &config.mountpoint)?;
@@ -106,8 +109,9 @@ impl Mount {
 
         // The first incarnation starts the file system layer, because its pager needs the page cache.
         let (started_tx, started_rx) = crossbeam_channel::bounded(1);
-        let start_frontend: StartFrontend = Box::new(move |node| {
-            let fuse = Arc::new(FuseService::start(fuse_config, node).map_err(|error| error.to_string())?);
+        let start_frontend: StartFrontend = Box::new(move |node, gateway| {
+            let fuse = FuseService::start(fuse_config, node, gateway).map_err(|error| error.to_string())?;
+            let fuse = Arc::new(fuse);
             let _ = started_tx.try_send(Arc::clone(&fuse));
             Ok(fuse)
         });

@@ -21,6 +21,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
+use crate::gateway::Gateway;
 use crate::namespace::{Attr, Change, Inode, LeaseHolder, Resizer};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
@@ -36,8 +37,8 @@ pub struct FuseService {
 }
 
 impl FuseService {
-    pub fn start(config: FuseConfig, node: &NodeState) -> Result<Self, FuseError> {
-        let state = Arc::new(MountState::start(config, node)?);
+    pub fn start(config: FuseConfig, node: &NodeState, gateway: &Arc<Gateway>) -> Result<Self, FuseError> {
+        let state = Arc::new(MountState::start(config, node, gateway)?);
         state.pools.prestart()?;
         let kernel = KernelUpdates::new(&state);
         Ok(Self { state, kernel })

@@ -207,6 +207,10 @@ pub(super) const SPILL_LOAD_DELAY_MAX: Duration = Duration::from_millis(200);
 pub(super) const SPILL_HEADROOM_DIVISOR: u64 = 8;
 pub(super) const SPILL_HEADROOM_BYTES_MAX: u64 = 16 << 20;
 
+/// A writer that asks for room stops this far above the high watermark. Concurrent writes and the metadata of
+/// the new pages then do not start reclaim.
+pub(super) const STORE_MARGIN_BYTES: u64 = 512 << 10;
+
 /// Requests that may wait for memory. Further ones fail immediately.
 pub(super) const PARKED_MAX: usize = 4096;
 

@@ -30,6 +30,8 @@ pub(crate) enum MessageKind {
     FileCutStep = 324,
     // See `checkpoint/WIRE.md`.
     CutStep = 352,
+    // See `gateway/WIRE.md`.
+    GatewayTicket = 480,
     // See `daemon/WIRE.md`.
     ShutdownStep = 336,
     DrainStep = 368,

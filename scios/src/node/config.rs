@@ -12,7 +12,7 @@ use crate::limits::NODE_NAME_BYTES_MAX;
 use crate::metrics::Registry;
 use crate::verbs::rdma::{RdmaFabric, RdmaOptions};
 use crate::verbs::tcp::TcpFabric;
-use crate::verbs::{Fabric, FabricConfig, FabricError};
+use crate::verbs::{Fabric, FabricConfig, FabricError, Guests};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FabricKind {
@@ -87,15 +87,15 @@ impl NodeConfig {
         &self,
         id: NodeId,
         registry: &Registry,
+        guests: Option<Arc<dyn Guests>>,
     ) -> Result<Arc<dyn Fabric>, FabricError> {
+        let open_at = |listen: &str| self.open_at(id, registry, listen, guests.clone());
         if let Some(listen) = &self.listen {
-            return self.open_at(id, registry, listen);
+            return open_at(listen);
         }
         let default = address::default_listen_address(&self.join);
-        self.open_at(id, registry, &default.to_string()).or_else(|error| match error {
-            FabricError::Listen { .. } => {
-                self.open_at(id, registry, &SocketAddr::new(default.ip(), 0).to_string())
-            }
+        open_at(&default.to_string()).or_else(|error| match error {
+            FabricError::Listen { .. } => open_at(&SocketAddr::new(default.ip(), 0).to_string()),
             other => Err(other),
         })
     }
@@ -114,7 +114,13 @@ impl NodeConfig {
         }
     }
 
-    fn open_at(&self, id: NodeId, registry: &Registry, listen: &str) -> Result<Arc<dyn Fabric>, FabricError> {
+    fn open_at(
+        &self,
+        id: NodeId,
+        registry: &Registry,
+        listen: &str,
+        guests: Option<Arc<dyn Guests>>,
+    ) -> Result<Arc<dyn Fabric>, FabricError> {
         let config = FabricConfig {
             listen: listen.into(),
             secret: self.secret.clone(),
@@ -125,6 +131,7 @@ impl NodeConfig {
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
             one_sided: self.fabric != FabricKind::VerbsSend,
             rdma: self.rdma.clone(),
+            guests,
             ..FabricConfig::new(id)
         };
         Ok(match self.fabric {

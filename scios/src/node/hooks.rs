@@ -8,6 +8,7 @@ use crate::cluster::{ClusterNode, NullStateMachine, Standing, StateMachine, Term
 use crate::memory::Memory;
 use crate::metrics::Registry;
 use crate::rpc::Rpc;
+use crate::verbs::Guests;
 
 /// A cluster handle whose state machine is supplied by the upper layers.
 pub type AnyCluster = ClusterNode<Box<dyn StateMachine>>;
@@ -39,6 +40,11 @@ impl fmt::Debug for IncarnationContext<'_> {
 /// For each incarnation the order is `on_start`, `on_cluster`, any number of `on_view` and `on_standing`,
 /// then `on_ended`. None may block, because they can run on receive threads.
 pub trait MembershipHooks: Send + Sync + 'static {
+    /// Returns what serves the connections to the node's port that do not come from nodes.
+    fn guests(&self) -> Option<Arc<dyn Guests>> {
+        None
+    }
+
     /// Registers RPC services and listeners for a new incarnation, and returns its state machine.
     fn on_start(&self, incarnation: &IncarnationContext<'_>) -> Box<dyn StateMachine>;
 

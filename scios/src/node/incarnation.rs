@@ -60,7 +60,7 @@ impl Incarnation {
     ) -> Result<Arc<Self>, NodeError> {
         let Resources { memory, registry, hooks } = resources;
         let id = NodeId::random().map_err(NodeError::Random)?;
-        let fabric = RelayedFabric::new(config.open_fabric(id, registry)?, registry);
+        let fabric = RelayedFabric::new(config.open_fabric(id, registry, hooks.guests())?, registry);
         id.set_name(&config.name);
         if let Some(failpoint) = crate::failpoint::Directory::get() {
             failpoint.register(&config.name, id, config.failure_timeout);

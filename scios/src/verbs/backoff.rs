@@ -28,8 +28,9 @@ const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
+/// Decides whether one thread may keep polling.
 #[derive(Debug, Default)]
-pub(super) struct SpinBackoff {
+pub struct SpinBackoff {
     paused: bool,
     /// Another thread ran during the last yield.
     contended: bool,
@@ -41,7 +42,7 @@ pub(super) struct SpinBackoff {
 
 impl SpinBackoff {
     /// Yields the CPU. Returns false if polling should pause.
-    pub(super) fn yield_cpu(&mut self) -> bool {
+    pub fn yield_cpu(&mut self) -> bool {
         self.update_contention();
         let yielded = Nanos::monotonic();
         // If this loses the CPU, it counts as a long yield.
@@ -51,7 +52,7 @@ impl SpinBackoff {
     }
 
     /// Records that a poll found work, so the last yield does not count as contention.
-    pub(super) fn on_work(&mut self) {
+    pub fn on_work(&mut self) {
         self.contended = false;
     }
 
@@ -82,7 +83,7 @@ impl SpinBackoff {
     }
 
     /// Returns true if the thread should block instead of polling.
-    pub(super) fn is_paused(&mut self) -> bool {
+    pub fn is_paused(&mut self) -> bool {
         self.paused && self.is_paused_at(Nanos::monotonic())
     }
 

@@ -29,6 +29,7 @@
 //! connections open and break independently, and messages on different lanes are not ordered.
 
 mod backoff;
+mod guests;
 pub mod liveness;
 mod one_sided;
 mod poll_hook;
@@ -44,13 +45,15 @@ use thiserror::Error;
 use crate::memory::RegionSlice;
 use crate::{Nanos, NodeId};
 
+pub use backoff::SpinBackoff;
+pub use guests::{GuestOpening, Guests};
 pub use one_sided::{OneSided, Remote, WriteAccess};
 pub use poll_hook::PollHook;
 use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
 /// Increment this with every change to a `WIRE.md`.
-pub const PROTOCOL_VERSION: u16 = 28;
+pub const PROTOCOL_VERSION: u16 = 29;
 
 /// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {
@@ -270,6 +273,8 @@ pub struct FabricConfig {
     /// Allows the RDMA backend to offer [`Fabric::one_sided`].
     pub one_sided: bool,
     pub rdma: rdma::RdmaOptions,
+    /// Takes the TCP connections to `listen` that use another protocol.
+    pub guests: Option<Arc<dyn Guests>>,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
@@ -287,6 +292,7 @@ impl FabricConfig {
             encrypts_lanes: true,
             one_sided: true,
             rdma: rdma::RdmaOptions::default(),
+            guests: None,
             version: PROTOCOL_VERSION,
         }
     }

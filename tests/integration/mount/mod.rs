@@ -10,6 +10,7 @@ mod failpoints;
 mod fencing;
 mod footprint;
 mod futex;
+mod gateway;
 mod ioctls;
 mod kernel_inodes;
 mod lanes;

@@ -60,7 +60,7 @@ fn spill_file(cluster: &Cluster, node: usize, dir: &str) -> PathBuf {
 }
 
 /// Corrupts every block in the spill file of a node.
-fn corrupt_spill_file(cluster: &Cluster, node: usize, dir: &str) {
+pub(super) fn corrupt_spill_file(cluster: &Cluster, node: usize, dir: &str) {
     let spill = File::options().write(true).open(spill_file(cluster, node, dir)).unwrap();
     for block in (0..spill.metadata().unwrap().len()).step_by(PAGE) {
         spill.write_all_at(b"wrong", block + 77).unwrap();

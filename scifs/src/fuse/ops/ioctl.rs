@@ -6,7 +6,7 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_abi as abi;
 
-use super::{control, futex, lazy, messages, open, prefetch, watch};
+use super::{control, futex, gateway, lazy, messages, open, prefetch, watch};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
@@ -143,6 +143,15 @@ pub(crate) fn dispatch(
         (abi::WATCH_READ, Target::Control(fh)) => {
             send_output(reply, state.watches.read(fh).map(|event| event.to_bytes()))
         }
+        (abi::gateway::STORES, _) => send_output(reply, gateway::stores(state).map(|list| list.to_bytes())),
+        (abi::gateway::TICKET, Target::File(fh)) => {
+            with_input(abi::gateway::TicketForm::from_bytes(input), reply, |form, reply| {
+                gateway::ticket(state, caller, fh, form, reply);
+            })
+        }
+        (abi::gateway::CONFIGURED_MEMORY, _) => {
+            send_output(reply, Ok(gateway::configured_memory(state).unwrap_or(0).to_ne_bytes()))
+        }
         _ => reply.error(Errno::NOTTY),
     }
 }
@@ -181,7 +190,7 @@ fn write_key(state: &MountState, fh: u64) -> Result<abi::FileKey, Errno> {
     if handle.writable { Ok(state.control_files.write_key(handle.inode)) } else { Err(Errno::BADF) }
 }
 
-fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {
+pub(super) fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {
     match output {
         Ok(output) => reply.finish().ioctl(0, output.as_ref()),
         Err(errno) => reply.error(errno),

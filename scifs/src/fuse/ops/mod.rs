@@ -8,6 +8,7 @@ pub(super) mod control;
 pub(super) mod dir;
 pub(super) mod fill;
 mod futex;
+mod gateway;
 pub(super) mod io;
 pub(super) mod ioctl;
 pub(super) mod lazy;

@@ -53,6 +53,7 @@ use super::inodes::InodeTable;
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use super::watch::Watches;
+use crate::gateway::Gateway;
 use crate::namespace::{Consistency, Inode, NewInode, Rollback};
 use crate::pager::FileTable;
 use crate::services::{Incarnations, NodeState, Services};
@@ -72,6 +73,8 @@ pub struct FuseConfig {
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
     pub fault_threads: usize,
+    /// The memory with which the node has started, unless `memory=` was given.
+    pub default_memory_bytes: Option<u64>,
 }
 
 #[derive(Debug, Error)]
@@ -88,6 +91,7 @@ pub(super) struct MountState {
     pub(super) device: OnceLock<u64>,
     pub(super) files: Arc<FileTable>,
     pub(super) incarnations: Arc<Incarnations>,
+    pub(super) gateway: Arc<Gateway>,
     pub(super) pools: Arc<Pools>,
     pub(super) arrivals: Arrivals,
 
@@ -126,7 +130,11 @@ pub(super) struct MountState {
 
 impl MountState {
     /// Creates the state and starts the fast path.
-    pub(super) fn start(config: FuseConfig, node: &NodeState) -> Result<Self, FuseError> {
+    pub(super) fn start(
+        config: FuseConfig,
+        node: &NodeState,
+        gateway: &Arc<Gateway>,
+    ) -> Result<Self, FuseError> {
         let pools = Arc::new(Pools::new(THREADS_PER_POOL));
         let mtimes = Arc::default();
         let delegations = Arc::default();
@@ -144,6 +152,7 @@ impl MountState {
             device: OnceLock::new(),
             files: Arc::clone(&node.files),
             incarnations: Arc::clone(&node.incarnations),
+            gateway: Arc::clone(gateway),
             pools,
             arrivals: Arrivals::default(),
             handles: Handles::default(),

@@ -4,17 +4,18 @@
 //! the page's frame on another member, to which reclaim can move a page in turn. A node finds out which it is
 //! by fetching the page for reading.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use scios::Nanos;
 use scios::limits::{HUGE_FOLIO_BYTES, HUGE_FOLIO_PAGES, PAGE_BYTES};
-use scios::memory::{Memory, next_huge_folio};
+use scios::memory::{Memory, SpillStatus, next_huge_folio};
 
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Run};
 use crate::pager::limits::{HOLE_CHECK_DELAY, SHARDS, SPILL_LOAD_DELAY_MAX, WRITE_TOTAL_TIMEOUT};
-use crate::pager::memory::{FreeMemory, PASS_INTERVAL, Parked, ReclaimQueue, watermarks};
+use crate::pager::memory::{FreeMemory, PASS_INTERVAL, Parked, ReclaimQueue, WriteRoom, watermarks};
 use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -153,6 +154,23 @@ impl Admission {
         let budget = self.memory.budget_bytes();
         let room = self.memory.available_bytes().saturating_sub(watermarks::low_watermark(budget));
         room >= budget / 2 || room + file.memory().resident_pages() * PAGE_BYTES as u64 >= file.size()
+    }
+
+    /// Returns where this node has room for some pages, if it does not count on other members.
+    pub(crate) fn room_for(&self, file: &File, pages: RangeInclusive<u32>) -> WriteRoom {
+        // Reclaim must start now, because a fast writer would use up the headroom before the next tick.
+        self.queue.poll_watermark(&self.memory);
+        let bytes = (u64::from(pages.end() - pages.start()) + 1) * PAGE_BYTES as u64;
+        let fits = |spill| watermarks::storable_bytes(&self.memory, spill) >= bytes;
+        let is_resident = |index: u32| file.memory().is_resident(index.into());
+        let is_held = |index| is_resident(index) || file.frames().spilled().get(file.page(index)).is_some();
+        if fits(SpillStatus::default()) || pages.clone().all(is_resident) {
+            WriteRoom::Memory
+        } else if fits(self.memory.spill_status()) || pages.into_iter().all(is_held) {
+            WriteRoom::Spill
+        } else {
+            WriteRoom::None
+        }
     }
 
     /// Reserves huge folios for pages that are all about to be requested, from the first one on. Returns the

@@ -11,6 +11,7 @@ use crate::coherence::Mode;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, page_range};
 use crate::pager::limits::{ACCESS_PAGES_MAX, READAHEAD_WRITE_PAGES_MAX};
+use crate::pager::memory::WriteRoom;
 use crate::pager::request::{Access, AccessDone, AccessKind, PendingWrite};
 
 impl PageIo {
@@ -24,6 +25,31 @@ impl PageIo {
     ) {
         let done = Box::new(|result: Result<(), _>, buffer| done(result.map(|()| buffer)));
         self.copy(file, AccessKind::Read, offset, self.buffers.take(bytes), done);
+    }
+
+    /// Works like `read`, but fetches no other pages. `done` must return at once, because even for a long read
+    /// it runs on whichever thread has copied the last page.
+    pub fn read_exactly(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        offset: u64,
+        bytes: usize,
+        done: impl FnOnce(Result<(), PagerError>, Vec<u8>) + Send + 'static,
+    ) {
+        self.copy(file, AccessKind::ExactRead, offset, self.buffers.take(bytes), Box::new(done));
+    }
+
+    /// Returns where this node would find the room to keep a range of pages after writing them.
+    pub fn room_for(&self, file: &File, offset: u64, bytes: usize) -> WriteRoom {
+        match page_range(offset, bytes as u64) {
+            Some(pages) => self.admission.room_for(file, pages),
+            None => WriteRoom::None,
+        }
+    }
+
+    /// Returns a buffer that may contain the data of another request. The caller must overwrite all of it.
+    pub fn take_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.buffers.take(bytes)
     }
 
     /// Makes the buffer of a completed read available for reuse.
@@ -152,8 +178,8 @@ impl PageIo {
 
         // A large write requests all its pages at once. Like a write of whole pages, it is usually followed
         // by writes that do not need the old contents.
-        let is_partial = !access.covers(first) || !access.covers(last);
-        let benefits = access.mode() == Mode::Read || (is_partial && count <= READAHEAD_WRITE_PAGES_MAX);
+        let is_partial = access.mode() == Mode::Write && !(access.covers(first) && access.covers(last));
+        let benefits = kind == AccessKind::Read || (is_partial && count <= READAHEAD_WRITE_PAGES_MAX);
         // A partial first page was counted by the previous access. This keeps a stream sequential when the
         // kernel splits a large read in the middle of a page.
         let counted = u32::from(!offset.is_multiple_of(PAGE_BYTES as u64));

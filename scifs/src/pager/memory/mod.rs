@@ -7,3 +7,4 @@ pub(super) mod watermarks;
 pub use placement::FreeMemory;
 pub(super) use placement::{FirstTouchPlacement, Room};
 pub(super) use queue::{PASS_INTERVAL, Parked, Progress, ReclaimQueue, Waiters};
+pub use watermarks::WriteRoom;

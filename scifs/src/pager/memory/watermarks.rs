@@ -6,7 +6,7 @@ use crate::coherence::{Engine, PageId};
 use crate::pager::file::File;
 use crate::pager::limits::{
     CRITICAL_RESERVE_DIVISOR, METADATA_RESERVE_DIVISOR, READ_RESERVE_BYTES_MAX, READ_RESERVE_DIVISOR,
-    SPILL_HEADROOM_BYTES_MAX, SPILL_HEADROOM_DIVISOR,
+    SPILL_HEADROOM_BYTES_MAX, SPILL_HEADROOM_DIVISOR, STORE_MARGIN_BYTES,
 };
 
 const LOW_WATERMARK_DIVISOR: u64 = 16;
@@ -20,6 +20,23 @@ pub(crate) fn high_watermark(budget_bytes: u64, spill: SpillStatus) -> u64 {
     low_watermark(budget_bytes)
         + (low_watermark(budget_bytes) / 2).min(RECLAIM_HEADROOM_BYTES_MAX)
         + spill_headroom
+}
+
+/// Where a node has room for the pages of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteRoom {
+    Memory,
+    /// The write may have to wait until reclaim has freed memory.
+    Spill,
+    None,
+}
+
+/// Returns how much more data a node can take before reclaim would have to move some to other members.
+pub(crate) fn storable_bytes(memory: &Memory, spill: SpillStatus) -> u64 {
+    let budget = memory.budget_bytes();
+    let still_to_shrink = budget.saturating_sub(memory.target_bytes());
+    let kept_free = high_watermark(budget, SpillStatus::default()) + STORE_MARGIN_BYTES + still_to_shrink;
+    (memory.available_bytes() + spill.free_bytes).saturating_sub(kept_free)
 }
 
 /// Returns the free memory below which a node counts as short of memory.

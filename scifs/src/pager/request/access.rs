@@ -22,6 +22,8 @@ pub(crate) type AccessDone = Box<dyn FnOnce(Result<(), PagerError>, Vec<u8>) + S
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccessKind {
     Read,
+    /// A read without readahead, whose callback is so short that any thread may run it.
+    ExactRead,
     Write,
     /// A write that may use the read reserve, because the bytes beyond the end of a file must read as zeros
     /// even when memory is short.
@@ -89,7 +91,7 @@ impl Access {
     /// Returns the permission that the access needs.
     pub(crate) fn mode(&self) -> Mode {
         match self.kind {
-            AccessKind::Read | AccessKind::Replicate => Mode::Read,
+            AccessKind::Read | AccessKind::ExactRead | AccessKind::Replicate => Mode::Read,
             AccessKind::Write | AccessKind::ZeroPastEof | AccessKind::Allocate => Mode::Write,
             AccessKind::Prefetch(mode) => mode,
         }
@@ -145,7 +147,7 @@ impl Access {
     }
 
     pub(crate) fn is_long_read(&self) -> bool {
-        self.mode() == Mode::Read && self.length >= LONG_READ_BYTES
+        self.kind == AccessKind::Read && self.length >= LONG_READ_BYTES
     }
 
     pub(crate) fn fail(&self, error: PagerError) {

@@ -73,6 +73,7 @@ impl TcpFabric {
             commands: Default::default(),
             stalls: Default::default(),
             hook: Default::default(),
+            guests: config.guests,
             stopping: Default::default(),
         };
         let listener = Mutex::new(Some(listener));

@@ -16,7 +16,7 @@ use super::poll::Poller;
 use super::stalls::Stalls;
 use super::stream::CloseCause;
 use crate::auth::Local;
-use crate::verbs::{Handler, PollHookSlot};
+use crate::verbs::{Guests, Handler, PollHookSlot};
 use crate::{Lane, NodeId};
 
 /// Identifies an established connection. There is at most one for each route.
@@ -85,6 +85,7 @@ pub(super) struct Shared {
     pub(super) commands: Mutex<Vec<Command>>,
     pub(super) stalls: Mutex<Stalls>,
     pub(super) hook: PollHookSlot,
+    pub(super) guests: Option<Arc<dyn Guests>>,
     pub(super) stopping: AtomicBool,
 }
 

@@ -110,7 +110,9 @@ impl Receiver {
         let now = Nanos::monotonic();
         let deadline = now + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
         let connecting = matches!(phase, Phase::Connecting { .. });
-        let connection = Connection { socket: Arc::clone(&socket), remote, deadline, since: now, phase };
+        let opening = (!connecting && self.shared.guests.is_some()).then(Vec::new);
+        let connection =
+            Connection { socket: Arc::clone(&socket), remote, deadline, since: now, phase, opening };
         let token = self.connections.insert(connection);
         self.poller().add(&*socket, token, connecting).inspect_err(|error| {
             tracing::error!(%error, "epoll_ctl failed; closing a connection");

@@ -69,6 +69,8 @@ pub(super) struct Connection {
     /// When the connection was established.
     pub(super) since: Nanos,
     pub(super) phase: Phase,
+    /// What an accepted connection has sent, for as long as that may be the opening of a guest.
+    pub(super) opening: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Default)]

@@ -28,7 +28,7 @@ use crate::auth::{Handshake, HandshakeError, Progress};
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT_MS};
 use crate::verbs::tcp::shared::Route;
 use crate::verbs::tcp::stream::CloseCause;
-use crate::verbs::{ConnectError, DownReason};
+use crate::verbs::{ConnectError, DownReason, GuestOpening};
 
 /// The result of one handshake step.
 enum Outcome {
@@ -41,10 +41,18 @@ impl Receiver {
     pub(super) fn receive_handshake(&mut self, token: u64) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let mut buffer = [0u8; 2 * HANDSHAKE_BYTES_MAX];
-        let flags = RecvFlags::DONTWAIT;
-        match rustix::net::recv(&*connection.socket, &mut buffer, flags) {
+        // What follows the opening of a guest must stay in the socket.
+        let wanted = match &connection.opening {
+            Some(opening) => size_of::<GuestOpening>() - opening.len(),
+            None => buffer.len(),
+        };
+        match rustix::net::recv(&*connection.socket, &mut buffer[..wanted], RecvFlags::DONTWAIT) {
             Ok((received, _)) if received > 0 => {
-                self.advance_handshake(token, buffer.get(..received).unwrap_or_default());
+                let bytes = buffer.get(..received).unwrap_or_default();
+                match connection.opening.take() {
+                    Some(earlier) => self.advance_opening(token, [&earlier, bytes].concat()),
+                    None => self.advance_handshake(token, bytes),
+                }
             }
             Ok(_) => self.on_handshake_outcome(token, Outcome::Lost("connection closed by peer".into())),
             Err(Errno::AGAIN | Errno::INTR) => {}
@@ -52,7 +60,7 @@ impl Receiver {
         }
     }
 
-    fn advance_handshake(&mut self, token: u64, bytes: &[u8]) {
+    pub(super) fn advance_handshake(&mut self, token: u64, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
             let Some(connection) = self.connections.get_mut(token) else { return };

@@ -10,6 +10,7 @@ mod accept;
 mod coalesce;
 mod connections;
 mod establish;
+mod guests;
 mod handshake;
 mod log_limiter;
 mod reader;
