@@ -88,7 +88,8 @@ Node options (-o):
                         nodes (default: on)
   role=member|client    a client uses the cluster, but never votes or stores pages for others, and
                         writes its changes back to the members; it needs join= (default: member)
-  memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
+  memory=SIZE           the most memory to donate, such as 512M, 8G or 50%; the node takes less
+                        while its machine or control group has no room (default: 50%)
   spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
                         full, up to ten times memory= (default: off)
   secret=FILE           file holding the cluster's shared secret, with mode 600 (default: a

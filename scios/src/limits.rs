@@ -277,6 +277,19 @@ pub const RESERVE_SHARE: u64 = 64;
 /// Minimum value of the `memory=` option.
 pub const BUDGET_BYTES_MIN: u64 = 16 << 20;
 
+/// The memory for pages that a node may use even if its host has no room.
+pub const CEILING_BYTES_MIN: u64 = 8 << 20;
+
+/// When its host runs short, a node keeps as much of its free memory as its used memory divided by the
+/// divisor, up to the maximum. That is enough to read pages and create files, and so little that reclaim runs.
+pub const CEILING_SLACK_DIVISOR: u64 = 16;
+pub const CEILING_SLACK_BYTES_MAX: u64 = 16 << 20;
+
+/// A node measures its host's room whenever it has allocated the host's reserve divided by the divisor, and
+/// after the interval at the latest.
+pub const HOST_READING_DIVISOR: u64 = 16;
+pub const HOST_READING_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Pages moved from a memfd to the frame pool in one step, during which the segment cannot be used.
 pub const CLOSE_STEP_PAGES_MAX: u64 = 256;
 

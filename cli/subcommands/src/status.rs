@@ -100,13 +100,17 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
         (false, "tcp") => "NOT ENCRYPTED (encrypt=off)",
         (false, _) => "NOT ENCRYPTED (only TCP can be)",
     };
+    let withheld = match memory.withheld_bytes {
+        0 => String::new(),
+        withheld => format!(", {} for which the host has no room", bytes(withheld)),
+    };
     vec![
         format!("{name} (member {number}) at {address} over {fabric}, authenticated by {secret}"),
         format!("cluster {cluster}, view {epoch}, {standing}"),
         quorum,
         format!("pages travel on {lanes}, {protection}"),
         format!(
-            "memory {}: {} used ({} for metadata), {} free",
+            "memory {}: {} used ({} for metadata), {} free{withheld}",
             bytes(memory.budget_bytes),
             bytes(node.used_bytes),
             bytes(memory.metadata_bytes),

@@ -20,7 +20,7 @@ pub enum ResizeError {
 
 /// Sets the target for the node's budget, unless the data would not fit any more.
 pub(super) fn resize(services: &Services, bytes: u64) -> Result<(), ResizeError> {
-    if bytes < services.memory.budget_bytes() {
+    if bytes < services.memory.status().budget_bytes {
         let minimum = services.namespace.heap_bytes() as u64 * MEMORY_SHARE_DIVISOR;
         if bytes < minimum {
             return Err(ResizeError::Metadata(minimum));

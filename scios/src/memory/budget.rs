@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::MemoryError;
+use super::ceiling::{Ceiling, ReadHost, Use};
 use crate::limits::{EVICTIONS_MAX, PAGE_BYTES, RESERVE_FRAMES_MAX, RESERVE_SHARE};
 use crate::metrics::{Counter, Registry};
 use crate::sync::{Mutex, RwLock};
@@ -30,12 +31,14 @@ pub trait Evictor: Send + Sync + 'static {
     fn evict(&self, frames: u64) -> bool;
 }
 
-/// A snapshot of the budget. Free and used bytes sum to `budget_bytes`, unless the budget is overdrawn.
+/// A snapshot of the budget. Free, used and withheld bytes sum to `budget_bytes`, unless it is overdrawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryStatus {
     pub budget_bytes: u64,
     pub free_bytes: u64,
+    /// The part of the budget for which the host has no room at present.
+    pub withheld_bytes: u64,
     /// The size of the emergency reserve, kept for pages that this node must accept from other nodes.
     pub reserve_bytes: u64,
     /// Resident segment pages.
@@ -98,6 +101,7 @@ pub(super) struct Budget {
     /// Changed under the `target` lock, and never below it.
     frames: AtomicU64,
     target: Mutex<u64>,
+    ceiling: Ceiling,
     /// The frames of resident pages.
     resident: AtomicU64,
     metadata_bytes: AtomicU64,
@@ -116,6 +120,7 @@ impl Budget {
         Self {
             frames: AtomicU64::new(frames),
             target: Mutex::new(frames),
+            ceiling: Ceiling::new(),
             resident: AtomicU64::new(0),
             metadata_bytes: AtomicU64::new(0),
             evictor: RwLock::new(None),
@@ -124,8 +129,25 @@ impl Budget {
         }
     }
 
+    /// Returns the frames of the budget for which the host has room.
     fn frames(&self) -> u64 {
-        self.frames.load(Ordering::Relaxed)
+        self.frames.load(Ordering::Relaxed).min(self.ceiling.frames())
+    }
+
+    pub(super) fn set_host(&self, read: ReadHost) {
+        self.ceiling.set_host(read);
+        self.measure_host();
+    }
+
+    pub(super) fn measure_host(&self) {
+        let resident = || self.resident.load(Ordering::Acquire);
+        self.ceiling.renew(|| Use { resident: resident(), metadata: self.metadata_frames() });
+        // A budget that is shrinking need not wait for the frames that the host withholds anyway.
+        self.shrink(0);
+    }
+
+    pub(super) fn is_reading_outdated(&self) -> bool {
+        self.ceiling.is_outdated()
     }
 
     fn reserve(&self) -> u64 {
@@ -135,7 +157,7 @@ impl Budget {
     pub(super) fn resize(&self, frames: u64) {
         let mut target = self.target.lock();
         *target = frames;
-        self.frames.fetch_max(frames, Ordering::Relaxed);
+        self.frames.store(self.frames().max(frames), Ordering::Relaxed);
     }
 
     /// Gives up at most `frames` of the frames beyond the target.
@@ -154,6 +176,9 @@ impl Budget {
 
     /// Reserves frames if enough are free. Never evicts, so it is safe to call with locks held.
     pub(super) fn try_reserve(&self, frames: u64, priority: Priority) -> bool {
+        if self.ceiling.spend(frames) {
+            self.measure_host();
+        }
         let limit = match priority {
             Priority::Normal => self.frames().saturating_sub(self.reserve() + self.metadata_frames()),
             Priority::Mandatory => u64::MAX,
@@ -185,7 +210,12 @@ impl Budget {
         self.frames().saturating_sub(self.used())
     }
 
+    /// Returns the size of the budget, including what the host withholds.
     pub(super) fn bytes(&self) -> u64 {
+        self.frames.load(Ordering::Relaxed) * PAGE_BYTES as u64
+    }
+
+    pub(super) fn usable_bytes(&self) -> u64 {
         self.frames() * PAGE_BYTES as u64
     }
 
@@ -196,9 +226,12 @@ impl Budget {
     pub(super) fn status(&self) -> MemoryStatus {
         let segments_bytes = self.resident.load(Ordering::Acquire) * PAGE_BYTES as u64;
         let metadata_bytes = self.metadata_frames() * PAGE_BYTES as u64;
+        let budget_bytes = self.bytes();
+        let usable_bytes = self.usable_bytes();
         MemoryStatus {
-            budget_bytes: self.bytes(),
-            free_bytes: self.bytes().saturating_sub(segments_bytes + metadata_bytes),
+            budget_bytes,
+            free_bytes: usable_bytes.saturating_sub(segments_bytes + metadata_bytes),
+            withheld_bytes: budget_bytes.saturating_sub(usable_bytes),
             reserve_bytes: self.reserve() * PAGE_BYTES as u64,
             segments_bytes,
             metadata_bytes,
@@ -217,6 +250,8 @@ impl Budget {
         };
         gauge("scifs_memory_budget_bytes", "Memory that this node donates.", &[], |s| s.budget_bytes);
         gauge("scifs_memory_free_bytes", "Unused memory in the budget.", &[], |s| s.free_bytes);
+        let help = "Memory in the budget for which the host has no room.";
+        gauge("scifs_memory_withheld_bytes", help, &[], |s| s.withheld_bytes);
         let classes: [(&str, Part); 4] = [
             ("segments", |s| s.segments_bytes),
             ("metadata", |s| s.metadata_bytes),
@@ -263,7 +298,7 @@ pub(super) fn retry_with_eviction(
     frames: u64,
     mut attempt: impl FnMut() -> bool,
 ) -> Result<(), MemoryError> {
-    if frames <= budget.frames() - budget.reserve() {
+    if frames <= budget.frames().saturating_sub(budget.reserve()) {
         for _ in 0..EVICTIONS_MAX {
             if attempt() {
                 return Ok(());

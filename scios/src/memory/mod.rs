@@ -9,9 +9,13 @@
 //! - the frame pool, private memory that is reused across segments and is cheaper to fill.
 //!
 //! Heap memory that grows with the number of files or pages is charged through a [`MetadataCharge`].
+//!
+//! The budget is an upper bound. A node that [follows its host](Memory::follow_host) uses less while the host
+//! has no room for it.
 #![allow(unsafe_code)]
 
 mod budget;
+mod ceiling;
 #[allow(unsafe_code)]
 mod diff;
 mod file;
@@ -29,6 +33,8 @@ mod truncation;
 mod windows;
 
 use std::sync::{Arc, OnceLock};
+
+use scios_machine::Gauge;
 
 pub use budget::{Evictor, MemoryStatus, MetadataCharge};
 pub use diff::{Diff, LINE_BYTES};
@@ -81,6 +87,30 @@ impl Memory {
             memfds: Arc::default(),
             spill: OnceLock::new(),
         }))
+    }
+
+    /// From now on, withholds the part of the budget for which the machine or a control group has no room.
+    pub fn follow_host(&self) -> Result<(), MemoryError> {
+        let gauge = Gauge::open().map_err(MemoryError::Machine)?;
+        self.budget.set_host(Box::new(move || gauge.read()));
+        Ok(())
+    }
+
+    /// Adapts the budget to the room that the host has now.
+    pub fn measure_host(&self) {
+        self.budget.measure_host();
+    }
+
+    /// Calls [`Self::measure_host`], unless the last measurement is recent.
+    pub fn poll_host(&self) {
+        if self.budget.is_reading_outdated() {
+            self.measure_host();
+        }
+    }
+
+    /// Returns whether the host withholds a part of the budget.
+    pub fn is_host_short(&self) -> bool {
+        self.budget.usable_bytes() < self.budget.bytes()
     }
 
     /// Sets the size that the budget should have. It grows at once, and shrinks through [`Self::shrink`].
@@ -174,8 +204,9 @@ impl Memory {
         self.budget.available_bytes()
     }
 
+    /// Returns the size of the budget, less what the host withholds.
     pub fn budget_bytes(&self) -> u64 {
-        self.budget.bytes()
+        self.budget.usable_bytes()
     }
 
     pub fn register_metrics(&self, registry: &Registry) {

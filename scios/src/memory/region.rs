@@ -44,8 +44,8 @@ pub enum MemoryError {
     LargerThanMachine { requested: u64, limit: u64, source_name: &'static str },
     #[error("{requested} bytes is too small; a node needs at least {min} bytes")]
     TooSmall { requested: u64, min: u64 },
-    #[error("cannot read the machine's memory size from {path}: {what}")]
-    Machine { path: &'static str, what: String },
+    #[error("cannot measure the machine's memory: {0}; check that /proc and /sys are mounted")]
+    Machine(io::Error),
 }
 
 /// A sparse read-write mapping. It stays mapped as long as any slice of it exists.

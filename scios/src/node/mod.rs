@@ -86,6 +86,7 @@ impl Node {
         config.check()?;
         raise_descriptor_limit();
         let memory = Memory::growable(config.memory_bytes, MachineMemory::read()?.total_bytes)?;
+        memory.follow_host()?;
         if let Err(reason) = crate::memory::check_huge_folios() {
             tracing::info!("frames are allocated one by one, which slows down bulk transfers: {reason}");
         }

@@ -25,6 +25,7 @@ mod replicas;
 mod resize;
 mod rollback;
 mod single_node;
+mod small_host;
 mod spill;
 mod truncate;
 mod unmount;

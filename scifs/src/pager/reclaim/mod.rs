@@ -113,6 +113,7 @@ impl Reclaimer {
     /// Triggers background reclaim before any request has to wait for it.
     pub(super) fn tick(&self) {
         let memory = self.files.memory();
+        memory.poll_host();
         if memory.needs_trim() || self.files.has_excess_memfds() {
             self.queue.request_trim();
         }
@@ -198,6 +199,11 @@ impl Reclaimer {
         let in_flight = transfers.poll(|run| self.pages_left(run));
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
+        if memory.is_host_short() {
+            // The host counts the free frames of the pool as used, until they are returned to the kernel.
+            memory.trim();
+            memory.measure_host();
+        }
         let spill = memory.spill_status();
         // A shrinking budget leaves programs as much memory as they have while reclaim keeps up with them.
         let budget = memory.budget_bytes();

@@ -63,9 +63,9 @@ struct Destination {
 impl Pass<'_> {
     /// Returns the final value of `progressed`.
     pub(super) fn run(mut self) -> bool {
-        let status = self.files.memory().status();
-        let resident = status.segments_bytes / PAGE_BYTES as u64;
-        let budget = status.budget_bytes / PAGE_BYTES as u64;
+        let memory = self.files.memory();
+        let resident = memory.status().segments_bytes / PAGE_BYTES as u64;
+        let budget = memory.budget_bytes() / PAGE_BYTES as u64;
         let mut allowance =
             if self.demand.is_waiting { resident } else { RECLAIM_SCAN_PAGES_MAX.min(resident) };
         while self.demand.pages > 0 {
