@@ -15,6 +15,7 @@ pub mod hosted;
 pub mod hosts;
 mod lines;
 mod monitor;
+mod oom;
 mod rank;
 mod relay;
 mod rendezvous;

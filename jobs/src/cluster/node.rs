@@ -94,7 +94,6 @@ pub(super) fn explain(cause: Cause) -> ClusterError {
     };
     let exit = status.code().and_then(|code| Exit::from_code(code as u8));
     let cause = match (status.signal(), last_words) {
-        (Some(libc::SIGKILL), _) => "it was killed; if the job ran out of memory, lower -o memory=".into(),
         (Some(signal), _) => format!("it was killed by {}", signal_name(signal)),
         (None, Some(words)) if !status.success() => words,
         (None, _) => format!("it stopped while the job was running ({status})"),

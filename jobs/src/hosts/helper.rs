@@ -31,6 +31,7 @@ use super::ssh::SSH_FAILED;
 use crate::cluster::{self, Config, Door, Host, Meeting};
 use crate::daemon::Detach;
 use crate::error::IoContext;
+use crate::oom::OomWatch;
 use crate::relay::Relay;
 use crate::supervisor::Supervisor;
 use crate::{lines, sys, with_cluster};
@@ -186,6 +187,7 @@ fn run_rank(assignment: &Assignment, detach: Detach) -> Result<u8, CliError> {
     if let Some(mask) = assignment.surroundings.umask {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(mask));
     }
+    let _oom = OomWatch::start();
     let mut relay = Relay::new(Supervisor::behind(io::stdin())?)?;
     let pipe =
         relay.spawn(HELPER_COMMAND, |command| assignment.surroundings.apply(command.stdin(Stdio::null())))?;

@@ -25,6 +25,7 @@ use crate::cluster::LostRank;
 use crate::daemon::Detach;
 use crate::error::IoContext;
 use crate::failure::{exit_code, pass_on_ctrl_c, signal_code};
+use crate::oom::OomWatch;
 use crate::supervisor::{Event, JOB_SIGNALS, ReceivedSignal, Role, Supervisor, supervise};
 use crate::text::complain;
 use crate::with_cluster::{self, Kind};
@@ -42,6 +43,7 @@ pub(super) fn run(
     hub: TcpListener,
     detach: Detach,
 ) -> Result<u8, CliError> {
+    let oom = OomWatch::start();
     let kind = assignments[0].task.kind;
     let signals = sys::unless_ignored(&[&JOB_SIGNALS[..], &[SIGALRM]].concat()).map_err(CliError::Signals)?;
     let mut supervisor = Supervisor::with_signals(signals)?;
@@ -91,6 +93,7 @@ pub(super) fn run(
         is_cut_short: false,
     };
     supervise(&mut launcher);
+    drop(oom);
     let Some(status) = launcher.first_exit.status() else { return Ok(Exit::Internal.code()) };
     let code = launcher.exit_code(with_cluster::conclude(status, 0, detach)?);
     if launcher.has_seen_ctrl_c { pass_on_ctrl_c(code) } else { Ok(code) }

@@ -19,8 +19,9 @@ use super::{Runtime, coordinator};
 use crate::error::IoContext;
 use crate::failure::{Failure, pass_on_ctrl_c};
 use crate::lines::Link;
+use crate::oom::OomWatch;
 use crate::supervisor::{Event, KILL_TIMEOUT, ReceivedSignal, Role, Supervisor, supervise};
-use crate::{TemporaryClusters, sys, text};
+use crate::{MOUNT_VARIABLE, TemporaryClusters, sys, text};
 
 /// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
@@ -44,6 +45,8 @@ pub fn run<R: Runtime>(
     runtime: &R,
     clusters: &'static dyn TemporaryClusters,
 ) -> Result<Ending, CliError> {
+    // The process that has started a private cluster watches the host itself.
+    let _oom = std::env::var_os(MOUNT_VARIABLE).is_none().then(OomWatch::start);
     let mut launcher = Launcher::start(job, runtime, clusters)?;
     supervise(&mut launcher);
     // The cluster remains if the coordinator was killed or has failed to remove it.

@@ -20,6 +20,7 @@ use scifs_control::exit::Exit;
 use crate::cluster::{self, Config, Meeting, Network};
 use crate::failure::exit_code;
 use crate::hosts::{self, HostList, Needs};
+use crate::oom::OomWatch;
 use crate::relay::Relay;
 use crate::supervisor::Supervisor;
 use crate::{children, rank, sys, text};
@@ -136,6 +137,7 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
 
 /// Runs the supervisor, and returns its exit code.
 fn launch(config: &Config) -> Result<u8, CliError> {
+    let _oom = OomWatch::start();
     let mut relay = Relay::new(Supervisor::new()?)?;
     relay.spawn("with-cluster", |command| command.args(std::env::args_os().skip(2)))?;
     conclude(relay.wait()[0], config.place.rank, config.detach)
