@@ -14,6 +14,7 @@ mod failure;
 pub mod hosted;
 pub mod hosts;
 mod lines;
+mod memory;
 mod monitor;
 mod oom;
 mod rank;
@@ -32,8 +33,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use scifs_command::CliError;
+use scifs_control::exit::Exit;
+use scifs_control::options::Options;
+
 pub use cluster::Network;
 pub use error::{IoContext, JobError};
+pub use memory::Tenant;
 pub use sys::tie_to_parent;
 pub use temporary::TemporaryClusters;
 pub use text::describe_process;
@@ -59,7 +65,8 @@ pub struct Site {
     #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
           value_parser = clap::value_parser!(u32).range(1..))]
     nodes: Option<u32>,
-    /// Mount options for the nodes of --hosts or --nodes (by default, they use half of each machine's memory)
+    /// Mount options for the nodes of --hosts or --nodes (by default, they use up to half of each machine's
+    /// memory)
     #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
     options: Vec<String>,
     /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
@@ -93,6 +100,24 @@ impl Site {
     /// Makes a path from the command line absolute, as on the machine where the user has typed it.
     pub fn resolve(&self, path: &Path) -> Result<PathBuf, JobError> {
         std::path::absolute(self.launched_in.clone().unwrap_or_default().join(path)).context("resolve", path)
+    }
+
+    /// Returns the number of ranks that this process starts on its own machine.
+    pub fn local_ranks(&self) -> u32 {
+        self.nodes.unwrap_or(1)
+    }
+
+    /// Returns a copy in which the nodes of `--nodes` leave room for the tenant.
+    pub fn yielding_to(&self, tenant: &dyn Tenant) -> Result<Self, CliError> {
+        let mut site = self.clone();
+        if let Some(nodes) = self.nodes {
+            let options = temporary::with_default_size(&self.options, nodes);
+            Options::load(&options, None)?;
+            let smaller = memory::NodeMemory::resolve(&options).and_then(|node| node.yield_to(tenant, nodes));
+            site.options
+                .extend(smaller.map_err(|message| CliError::Reported { message, exit: Exit::System })?);
+        }
+        Ok(site)
     }
 
     /// Returns whether there are mount options, but no nodes to which they apply.

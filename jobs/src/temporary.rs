@@ -33,9 +33,8 @@ impl TemporaryCluster {
     pub(crate) fn new(name: &str, nodes: u32, options: &[String]) -> Result<Self, CliError> {
         Options::load(options, None)?;
         crate::hosts::check_fuse().map_err(|message| CliError::Reported { message, exit: Exit::System })?;
-        let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
         let dir = std::env::temp_dir().join(format!("scifs-{name}"));
-        Ok(Self { dir, nodes, options: [&[memory], options].concat() })
+        Ok(Self { dir, nodes, options: with_default_size(options, nodes) })
     }
 
     pub(crate) fn nodes(&self) -> u32 {
@@ -61,6 +60,11 @@ impl TemporaryCluster {
         }
         Ok(())
     }
+}
+
+/// Lets the nodes share half of the machine's memory, unless the lists of options say otherwise.
+pub(crate) fn with_default_size(options: &[String], nodes: u32) -> Vec<String> {
+    [&[format!("memory={:.3}%", 50.0 / f64::from(nodes))], options].concat()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use scifs_command::CommandError;
 use scifs_control::exit::Exit;
+use scifs_control::options::SizeError;
 
 /// The result of one step on one host.
 #[derive(Debug)]
@@ -21,6 +22,10 @@ pub(super) enum HostsError {
          ~/.ssh/config"
     )]
     Name(String),
+    #[error("{host}: {setting} is not a setting of a host; write HOST:memory=SIZE")]
+    Setting { host: String, setting: String },
+    #[error("{host}: memory=: {source}")]
+    Memory { host: String, source: SizeError },
     #[error("cannot read --hostfile {path}: {source}")]
     File { path: PathBuf, source: io::Error },
     #[error("--hostfile {0} names no host; write one on each line")]
@@ -33,7 +38,11 @@ pub(super) enum HostsError {
 impl CommandError for HostsError {
     fn exit(&self) -> Exit {
         match self {
-            Self::Name(_) | Self::File { .. } | Self::EmptyFile(_) => Exit::Usage,
+            Self::Name(_)
+            | Self::Setting { .. }
+            | Self::Memory { .. }
+            | Self::File { .. }
+            | Self::EmptyFile(_) => Exit::Usage,
             Self::Unfit(_) => Exit::System,
         }
     }

@@ -31,6 +31,7 @@ use super::ssh::SSH_FAILED;
 use crate::cluster::{self, Config, Door, Host, Meeting};
 use crate::daemon::Detach;
 use crate::error::IoContext;
+use crate::memory::{NodeMemory, with_any_size};
 use crate::oom::OomWatch;
 use crate::relay::Relay;
 use crate::supervisor::Supervisor;
@@ -74,6 +75,7 @@ fn serve(detach: Detach) -> Result<u8, CliError> {
                         .map_err(|error| format!("cannot find {}: {error}; copy it there", path.display())),
                 );
             }
+            Request::ResolveMemory(options) => answer(NodeMemory::resolve(&options)),
             Request::Listen { network, key } => {
                 let opened = Door::for_probes(&network, key).map_err(|error| error.to_string());
                 answer(opened.map(|opened| door.insert(opened).port()));
@@ -163,7 +165,9 @@ fn in_time<T: Send + 'static>(
 }
 
 fn start_node(trial: TrialNode) -> Result<Node, String> {
-    let options = Options::load(&trial.options, trial.join.as_deref()).map_err(|error| error.to_string())?;
+    // A trial node stores no pages.
+    let options = Options::load(&with_any_size(&trial.options), trial.join.as_deref())
+        .map_err(|error| error.to_string())?;
     // With less, a node may start, but has no lane for pages and runs out of memory for its connections.
     let locked_min = 2 * RDMA_LANE_LOCKED_BYTES;
     let is_limited = getrlimit(Resource::Memlock).current.is_some_and(|limit| limit < locked_min);

@@ -1,20 +1,57 @@
-//! The names of a job's hosts.
+//! The names and settings of a job's hosts.
 
 use std::fs;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
+
+use scifs_control::options::Size;
 
 use super::error::HostsError;
 
 // A doc comment would replace the description of the commands.
 #[derive(Clone, Debug, clap::Args)]
 pub struct HostList {
-    /// Use this machine and these others, which need only sshd and FUSE; separate them with commas
+    /// Use this machine and these others, which need only sshd and FUSE; separate them with commas.
+    /// HOST:memory=SIZE overrides -o memory= on one host, and localhost:memory=SIZE on this machine
     #[arg(long, value_name = "[USER@]HOST", value_delimiter = ',', value_hint = clap::ValueHint::Hostname)]
     hosts: Vec<String>,
-    /// Like --hosts, with one on each line. Comments after # and settings such as slots=4 are ignored
+    /// Like --hosts, with one on each line, which memory=SIZE may follow. Comments after # and other settings,
+    /// such as slots=4, are ignored
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     hostfile: Option<PathBuf>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ListedHost {
+    pub(super) name: String,
+    pub(super) settings: HostSettings,
+}
+
+/// What the user has chosen for one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct HostSettings {
+    /// A valid size, which only the host itself can compare with its memory.
+    memory: Option<String>,
+}
+
+impl HostSettings {
+    /// Applies a word of the form `NAME=value`. Returns whether the name is known.
+    fn apply(&mut self, host: &str, setting: &str) -> Result<bool, HostsError> {
+        let Some(size) = setting.strip_prefix("memory=") else { return Ok(false) };
+        Size::parse(size).map_err(|source| HostsError::Memory { host: host.into(), source })?;
+        self.memory = Some(size.into());
+        Ok(true)
+    }
+
+    /// Adds the settings of a later mention of the same machine. Those of the earlier one prevail.
+    pub(super) fn complete(&mut self, later: &Self) {
+        self.memory = self.memory.take().or_else(|| later.memory.clone());
+    }
+
+    /// Returns the mount options that follow those of the job.
+    pub(super) fn options(&self) -> Vec<String> {
+        self.memory.iter().map(|size| format!("memory={size}")).collect()
+    }
 }
 
 impl HostList {
@@ -23,40 +60,62 @@ impl HostList {
     }
 
     /// Returns each name once. The files of batch systems repeat a host for each of its cores.
-    pub(super) fn names(&self) -> Result<Vec<String>, HostsError> {
-        let mut listed = self.hosts.clone();
+    pub(super) fn read(&self) -> Result<Vec<ListedHost>, HostsError> {
+        let mut listed = self.hosts.iter().map(|text| parse_argument(text)).collect::<Result<Vec<_>, _>>()?;
         if let Some(path) = &self.hostfile {
             let text =
                 fs::read_to_string(path).map_err(|source| HostsError::File { path: path.clone(), source })?;
-            let in_file = parse_file(&text);
+            let in_file = parse_file(&text)?;
             if in_file.is_empty() {
                 return Err(HostsError::EmptyFile(path.clone()));
             }
             listed.extend(in_file);
         }
-        let mut names = Vec::new();
-        for name in listed {
-            if !is_destination(&name) {
-                return Err(HostsError::Name(name));
+        let mut hosts: Vec<ListedHost> = Vec::new();
+        for host in listed {
+            if !is_destination(&host.name) {
+                return Err(HostsError::Name(host.name));
             }
-            if !names.contains(&name) {
-                names.push(name);
+            match hosts.iter_mut().find(|earlier| earlier.name == host.name) {
+                Some(earlier) => earlier.settings.complete(&host.settings),
+                None => hosts.push(host),
             }
         }
-        Ok(names)
+        Ok(hosts)
     }
 }
 
-fn parse_file(text: &str) -> Vec<String> {
-    let mut names = Vec::new();
+/// Parses `HOST[:NAME=value]...`. An IPv6 address has colons too, but no equals sign.
+fn parse_argument(text: &str) -> Result<ListedHost, HostsError> {
+    let name_end = text.find('=').and_then(|equals| text[..equals].rfind(':'));
+    let (name, rest) = text.split_at(name_end.unwrap_or(text.len()));
+    let mut settings = HostSettings::default();
+    for setting in rest.split(':').skip(1) {
+        if !settings.apply(name, setting)? {
+            return Err(HostsError::Setting { host: name.into(), setting: setting.into() });
+        }
+    }
+    Ok(ListedHost { name: name.into(), settings })
+}
+
+fn parse_file(text: &str) -> Result<Vec<ListedHost>, HostsError> {
+    let mut hosts = Vec::new();
     for line in text.lines() {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
         let Some(first) = words.next() else { continue };
-        // Any other word stays a part of the name, which is then refused.
-        let rest = words.filter(|word| word.starts_with('-') || !word.contains('='));
-        names.push([first].into_iter().chain(rest).collect::<Vec<_>>().join(" "));
+        let mut host = parse_argument(first)?;
+        for word in words {
+            if word.contains('=') && !word.starts_with('-') {
+                // The settings of other launchers are ignored.
+                host.settings.apply(&host.name, word)?;
+            } else {
+                // The word stays a part of the name, which is then refused.
+                host.name = format!("{} {word}", host.name);
+            }
+        }
+        hosts.push(host);
     }
-    names
+    Ok(hosts)
 }
 
 /// Admits only characters that mean nothing to a shell, because ssh puts the name into a `ProxyCommand`.
@@ -89,6 +148,36 @@ mod tests {
     #[test]
     fn reads_the_files_of_mpirun() {
         let text = "# The lab\nbob slots=4 max_slots=8\n\n  alice@carol # slow\r\ndave -oUser=root\n";
-        assert_eq!(parse_file(text), ["bob", "alice@carol", "dave -oUser=root"]);
+        let expected = [host("bob", None), host("alice@carol", None), host("dave -oUser=root", None)];
+        assert_eq!(parse_file(text).unwrap(), expected);
+    }
+
+    fn host(name: &str, memory: Option<&str>) -> ListedHost {
+        ListedHost { name: name.into(), settings: HostSettings { memory: memory.map(Into::into) } }
+    }
+
+    #[test]
+    fn memory_may_follow_any_name() {
+        for name in ["bob", "alice@fd00::2", "fd00::", "::1"] {
+            assert_eq!(parse_argument(name).unwrap(), host(name, None));
+            assert_eq!(parse_argument(&format!("{name}:memory=64G")).unwrap(), host(name, Some("64G")));
+            assert_eq!(parse_file(&format!("{name} slots=2 memory=80%")).unwrap(), [host(name, Some("80%"))]);
+        }
+    }
+
+    #[test]
+    fn a_wrong_setting_is_refused_with_its_host() {
+        for text in
+            ["bob:memory=", "bob:memory=lots", "bob:memory=1G,state=/", "bob:memroy=1G", "bob:memory=1G:"]
+        {
+            assert!(parse_argument(text).unwrap_err().to_string().starts_with("bob: "), "{text}");
+        }
+        assert!(parse_file("bob memory=101%").is_err());
+    }
+
+    #[test]
+    fn the_first_setting_of_a_repeated_host_prevails() {
+        let hosts = ["bob", "bob:memory=1G", "bob:memory=2G"].map(Into::into).into();
+        assert_eq!(HostList { hosts, hostfile: None }.read().unwrap(), [host("bob", Some("1G"))]);
     }
 }

@@ -15,6 +15,7 @@ mod ssh;
 mod trial;
 
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::time::Duration;
 
 use scifs_command::CliError;
@@ -26,6 +27,7 @@ use crate::Site;
 use crate::cluster::{self, Arrangement, Endpoint, Key, Network};
 use crate::daemon::Detach;
 use crate::error::IoContext;
+use crate::memory::{NodeMemory, Tenant, with_any_size};
 use crate::rendezvous::Place;
 use crate::text::complain;
 use crate::with_cluster::{Kind, Task};
@@ -59,6 +61,15 @@ pub struct Needs {
     pub search: Option<Vec<OsString>>,
     /// The variables that the ranks inherit from this process, besides those of the locale.
     pub variables: &'static [&'static str],
+    /// The program for which each node leaves room.
+    pub tenant: Option<Arc<dyn Tenant>>,
+}
+
+/// What the checks of one host have found for its rank.
+struct Preparation {
+    surroundings: Surroundings,
+    /// The mount options that follow those of the job.
+    options: Vec<String>,
 }
 
 /// The command line with which every host runs its rank of `scifs java`, `scifs spread` or `scifs run`.
@@ -96,9 +107,10 @@ pub fn run(site: &Site, ranks: Ranks, detach: Detach) -> Result<(), CliError> {
 impl Job<'_> {
     /// Runs the job, and returns its exit code.
     pub(crate) fn run(&self, detach: Detach) -> Result<u8, CliError> {
-        cluster::check_options(self.options)?;
+        // Each host checks the size itself.
+        cluster::check_options(&with_any_size(self.options))?;
         let mut sessions = require_all(session::open_all(self.hosts, self.timeout)?)?;
-        let surroundings = require_all(on_each(&mut sessions, |_, session| self.prepare(session)))?;
+        let preparations = require_all(on_each(&mut sessions, |_, session| self.prepare(session)))?;
         let addresses = require_all(network::choose(&mut sessions, self.network)?)?;
         let transport = trial::choose_transport(&mut sessions, &addresses, self.network, self.options)?;
         let size = sessions.len() as u32;
@@ -111,8 +123,8 @@ impl Job<'_> {
         let secret = Key::random()?;
         let user = UserIds::of_this_process();
         let mut assignments = Vec::new();
-        for (rank, surroundings) in surroundings.into_iter().enumerate() {
-            let mut options = transport.options.clone();
+        for (rank, Preparation { surroundings, options }) in preparations.into_iter().enumerate() {
+            let mut options = [transport.options.clone(), options].concat();
             let facts = sessions[rank].facts();
             if (facts.uid, facts.gid) != (user.uid, user.gid) {
                 options.push(format!("map_user={}:{}", user.uid, user.gid));
@@ -133,9 +145,20 @@ impl Job<'_> {
         launcher::run(sessions, assignments, hub, detach)
     }
 
-    /// Checks a host, and returns the surroundings of its rank.
-    fn prepare(&self, session: &mut Session) -> Result<Surroundings, String> {
+    /// Checks that a host has the memory for its node, and returns the options that set the size.
+    fn choose_memory(&self, session: &mut Session) -> Result<Vec<String>, String> {
+        let mut options = session.settings().options();
+        let node: NodeMemory = session.ask(&Request::ResolveMemory([self.options, &options].concat()))?;
+        if let Some(tenant) = &self.needs.tenant {
+            options.extend(node.yield_to(&**tenant, 1)?);
+        }
+        Ok(options)
+    }
+
+    /// Checks a host.
+    fn prepare(&self, session: &mut Session) -> Result<Preparation, String> {
         checks::check_system(session)?;
+        let options = self.choose_memory(session)?;
         let mut surroundings = Surroundings::default();
         if !session.is_local() {
             surroundings = Surroundings::like_here(self.needs.variables);
@@ -149,6 +172,6 @@ impl Job<'_> {
         for path in self.needs.files.clone() {
             session.ask::<()>(&Request::FindFile { path, surroundings: surroundings.clone() })?;
         }
-        Ok(surroundings)
+        Ok(Preparation { surroundings, options })
     }
 }

@@ -48,6 +48,8 @@ pub(super) enum Request {
         path: OsString,
         surroundings: Surroundings,
     },
+    /// Returns the memory that a node with these lists of options would have.
+    ResolveMemory(Vec<String>),
     /// Answers probes with this key, and returns their port.
     Listen {
         network: Network,

@@ -1,6 +1,5 @@
 //! Logs in to all hosts, and talks to their helpers.
 
-use std::collections::HashSet;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use serde::de::DeserializeOwned;
 use super::HostList;
 use super::bundle::Bundle;
 use super::error::Outcome;
+use super::list::HostSettings;
 use super::protocol::{Facts, HELPER_COMMAND, Request};
 use super::ssh::{Connection, Destination, Prompts, Silence};
 use crate::cluster::host_name;
@@ -25,6 +25,7 @@ pub(super) struct Session {
     is_local: bool,
     connection: Connection,
     facts: Facts,
+    settings: HostSettings,
 }
 
 impl Session {
@@ -40,7 +41,7 @@ impl Session {
             Err(silence) => return Err(silence.to_string()),
         };
         connection.diagnostics.release();
-        Ok(Self { name: name.into(), is_local, connection, facts })
+        Ok(Self { name: name.into(), is_local, connection, facts, settings: HostSettings::default() })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -53,6 +54,14 @@ impl Session {
 
     pub(super) fn facts(&self) -> &Facts {
         &self.facts
+    }
+
+    pub(super) fn settings(&self) -> &HostSettings {
+        &self.settings
+    }
+
+    fn with_settings(self, settings: &HostSettings) -> Self {
+        Self { settings: settings.clone(), ..self }
     }
 
     pub(super) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, String> {
@@ -99,36 +108,53 @@ pub(super) fn in_parallel<I: Send, T: Send>(
 
 /// Starts a helper on each machine, once. This machine comes first.
 pub(super) fn open_all(hosts: &HostList, timeout: Duration) -> Result<Vec<Outcome<Session>>, CliError> {
-    let names = hosts.names()?;
+    let listed = hosts.read()?;
     let bundle = Bundle::read()?;
-    let logins = in_parallel(&names, |name| {
-        let destination = Destination::new(name);
+    let attempts = in_parallel(&listed, |host| {
+        let destination = Destination::new(&host.name);
         if destination.is_this_machine() {
             return None;
         }
         let login = Login::attempt(&destination, &bundle, Prompts::Forbidden, timeout);
         Some((destination, login))
     });
-    let mut logins: Vec<_> = logins.into_iter().flatten().collect();
-    // The user can answer only one question at a time.
-    for (destination, login) in &mut logins {
-        if matches!(login, Err(Silence::Ended(words)) if destination.could_prompt(words)) {
-            *login = Login::attempt(destination, &bundle, Prompts::Allowed, timeout);
+    let mut local_settings = HostSettings::default();
+    let mut logins = Vec::new();
+    for (host, attempt) in listed.iter().zip(attempts) {
+        let Some((destination, mut login)) = attempt else {
+            local_settings.complete(&host.settings);
+            continue;
+        };
+        // The user can answer only one question at a time.
+        if matches!(&login, Err(Silence::Ended(words)) if destination.could_prompt(words)) {
+            login = Login::attempt(&destination, &bundle, Prompts::Allowed, timeout);
+        }
+        logins.push((destination, login, &host.settings));
+    }
+    let local = open_local(timeout).map(|session| session.with_settings(&local_settings));
+    let mut outcomes = vec![Outcome { host: host_name(), result: local }];
+    outcomes.extend(in_parallel(logins, |(destination, login, settings)| {
+        let login = login.map_err(|silence| destination.explain_failure(&silence));
+        let session = login.and_then(|login| login.start_helper(&destination.name, &bundle));
+        Outcome { host: destination.name, result: session.map(|session| session.with_settings(settings)) }
+    }));
+    Ok(merge_aliases(outcomes))
+}
+
+/// Keeps the first session of each machine, which may have several names.
+fn merge_aliases(outcomes: Vec<Outcome<Session>>) -> Vec<Outcome<Session>> {
+    let mut merged: Vec<Outcome<Session>> = Vec::new();
+    for outcome in outcomes {
+        let mut sessions = merged.iter_mut().filter_map(|earlier| earlier.result.as_mut().ok());
+        if let Ok(session) = &outcome.result
+            && let Some(first) = sessions.find(|first| first.facts.host == session.facts.host)
+        {
+            first.settings.complete(&session.settings);
+        } else {
+            merged.push(outcome);
         }
     }
-    let mut outcomes = vec![Outcome { host: host_name(), result: open_local(timeout) }];
-    outcomes.extend(in_parallel(logins, |(destination, login)| {
-        let login = login.map_err(|silence| destination.explain_failure(&silence));
-        let result = login.and_then(|login| login.start_helper(&destination.name, &bundle));
-        Outcome { host: destination.name, result }
-    }));
-    // One machine may have several names.
-    let mut seen = HashSet::new();
-    outcomes.retain(|outcome| match &outcome.result {
-        Ok(session) => seen.insert(session.facts.host.clone()),
-        Err(_) => true,
-    });
-    Ok(outcomes)
+    merged
 }
 
 fn open_local(timeout: Duration) -> Result<Session, String> {

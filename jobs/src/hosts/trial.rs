@@ -8,6 +8,7 @@ use super::error::{HostsError, Outcome, require_all};
 use super::protocol::{Request, TrialNode};
 use super::session::{Session, on_each};
 use crate::cluster::{Address, Key, Network};
+use crate::memory::with_any_size;
 
 pub(super) struct Transport {
     /// The user's mount options, and the one that selects the transport.
@@ -37,7 +38,7 @@ pub(super) fn choose_transport(
     network: &Network,
     options: &[String],
 ) -> Result<Transport, CliError> {
-    let given = Options::load(options, None)?;
+    let given = Options::load(&with_any_size(options), None)?;
     let mut transport =
         Transport { options: options.into(), is_rdma: given.fabric != FabricKind::Tcp, obstacle: None };
     let has_device = |session: &Session| session.facts().has_rdma_device;

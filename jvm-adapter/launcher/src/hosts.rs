@@ -36,8 +36,13 @@ pub fn find_jdk(args: &SearchArgs) -> Result<(), CliError> {
 pub(crate) fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
     let expanded = argument_files::expand(&args.arguments)?;
     let files = expanded[..count_options(&expanded)].iter().filter_map(|option| agent_of(option)).collect();
-    let needs =
-        Needs { program: None, files, search: Some(jdk_search()?), variables: &crate::jdk::OPTION_VARIABLES };
+    let needs = Needs {
+        program: None,
+        files,
+        search: Some(jdk_search()?),
+        variables: &crate::jdk::OPTION_VARIABLES,
+        tenant: None,
+    };
     let line = arguments::separate(std::env::args_os().collect());
     let mut arguments = line[1..line.len() - args.arguments.len()].to_vec();
     arguments.extend(expanded);
