@@ -19,9 +19,6 @@ import scifs.jvm.runtime.type.Shape;
 
 /** Copies and clones arrays of which at least one is shared. */
 public final class ArrayCopies {
-  /** A copy of more references than this is shared, so that unresolved ones can stay so. */
-  private static final int MIRRORED_LENGTH_MAX = 4096;
-
   /** A smaller copy does not repay a request, and the daemon's readahead serves a larger one. */
   private static final long PREFETCH_BYTES_MIN = 256 << 10;
 
@@ -70,8 +67,9 @@ public final class ArrayCopies {
     return (Object[]) localCopy(arguments, 0, arguments.length);
   }
 
+  /** Returns whether a copy must be shared too, so that unresolved references can stay so. */
   public static boolean isLargeAndShared(Object[] array, int newLength) {
-    return newLength > MIRRORED_LENGTH_MAX && Pressure.isSpilling() && Marks.ofArray(array) < 0;
+    return Marks.ofArray(array) < 0 && Pressure.areTooManyToLoad(newLength);
   }
 
   /** Grows a shared list without loading its elements, which may not fit the JVM's heap. */

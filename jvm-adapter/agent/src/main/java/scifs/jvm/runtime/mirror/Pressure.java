@@ -41,6 +41,9 @@ public final class Pressure {
   /** While the JVM spills, the size of what a wanted object reaches is unknown. */
   private static final int WANTED_MAX_IF_SPILLING = 16;
 
+  /** The most references that a spilling JVM loads at once, however large its heap is. */
+  private static final int LOADED_MAX = 4096;
+
   /** The JVM sets this static field to the current time in each of its collections. */
   private static final long CLOCK = Jdk.offset(SoftReference.class, "clock");
 
@@ -81,6 +84,15 @@ public final class Pressure {
   @ForceInline
   public static boolean isSpilling() {
     return isSpilling;
+  }
+
+  /**
+   * Returns whether so many shared objects might not fit the JVM's heap at once. Each may be an
+   * array that is just too small to be paged.
+   */
+  public static boolean areTooManyToLoad(int count) {
+    return isSpilling
+        && (count > LOADED_MAX || count * Materializer.PAGED_BYTES_MIN > MAX_BYTES / 6);
   }
 
   /** Follows the creation of a collection's large table, after which it will grow further. */
