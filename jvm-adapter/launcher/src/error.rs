@@ -44,6 +44,8 @@ pub(crate) enum JavaError {
          --heap-file; examples/upgrade/HeapTransfer.java does both (see docs/operations/upgrading.md)"
     )]
     OldHeap(PathBuf),
+    #[error("{0}")]
+    NoMemory(String),
     #[error(transparent)]
     Heap(#[from] scifs_heap::Error),
     #[error(transparent)]
@@ -53,7 +55,9 @@ pub(crate) enum JavaError {
 impl CommandError for JavaError {
     fn exit(&self) -> Exit {
         match self {
-            Self::NoAdapter { .. } | Self::NoCache(_) | Self::DebugListener { .. } => Exit::System,
+            Self::NoAdapter { .. } | Self::NoCache(_) | Self::NoMemory(_) | Self::DebugListener { .. } => {
+                Exit::System
+            }
             Self::Heap(scifs_heap::Error::Size { .. }) => Exit::Usage,
             Self::Image { .. } | Self::OldHeap(_) | Self::Heap(_) => Exit::Failed,
             Self::Job(error) => error.exit(),

@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use scifs_command::{CliError, print};
 use scifs_jobs::hosts::{self, Needs, Ranks};
@@ -9,6 +10,7 @@ use scifs_jobs::with_cluster::Detach;
 
 use crate::argument_files::count_options;
 use crate::jdk::Jdk;
+use crate::memory::HeapRequest;
 use crate::{Args, argument_files, arguments, find_jar, find_library};
 
 #[derive(Debug, clap::Args)]
@@ -41,7 +43,7 @@ pub(crate) fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
         files,
         search: Some(jdk_search()?),
         variables: &crate::jdk::OPTION_VARIABLES,
-        tenant: None,
+        tenant: Some(Arc::new(HeapRequest::read(&expanded))),
     };
     let line = arguments::separate(std::env::args_os().collect());
     let mut arguments = line[1..line.len() - args.arguments.len()].to_vec();

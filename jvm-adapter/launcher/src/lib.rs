@@ -11,6 +11,7 @@ mod image;
 mod inspection;
 mod jdk;
 mod jvm;
+mod memory;
 pub mod naming;
 mod placement;
 mod profile;
@@ -23,12 +24,14 @@ use std::path::PathBuf;
 use clap::ValueHint;
 use error::JavaError;
 use jvm::Java;
+use memory::HeapRequest;
 use scifs_command::{CliError, installed};
 use scifs_control::files::Consistency;
 use scifs_control::options::{Amount, Size};
 use scifs_jobs::runtime::{self, Ending, Job, Restartable};
 use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters, restart};
+use scios::memory::MachineMemory;
 
 pub use arguments::separate as separate_arguments;
 pub use hosts::{SearchArgs, find_jdk, jdk_search};
@@ -50,6 +53,9 @@ pub use profile::advice;
 ///
 /// With --state, the job restarts after a failure, like that of scifs run. Its heap is then in that directory,
 /// and main starts again with the named roots of the last Cluster.checkpoint().
+///
+/// A JVM and its node must fit the memory of their machine or control group together. If necessary, the node gets
+/// less than its memory=, and the JVM less than its -Xmx.
 ///
 /// JAVA_HOME selects the JDK, which must be version 17 or later. The first run on a JDK takes some seconds to
 /// instrument its class library, which is then kept in ~/.cache/scifs/jvm.
@@ -190,6 +196,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         }
         return hosts::run(args, detach);
     }
+    let heap = HeapRequest::read(&args.arguments);
     let job = match (&args.restartable_heap, &args.state) {
         (Some(heap), _) => Restartable::rank(&args.site, heap)?,
         (None, Some(state)) => {
@@ -199,7 +206,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
             let _image = image::ensure(&jdk::Jdk::find()?, &find_jar()?)?;
             return job.run::<Java>(args.restart, &args.arguments, clusters);
         }
-        (None, None) => Job::new::<Java>(&args.site, args.heap_file.as_deref())?,
+        (None, None) => Job::new::<Java>(&args.site.yielding_to(&heap)?, args.heap_file.as_deref())?,
     };
     if let Some(port) = args.debug
         && u64::from(port) + u64::from(job.size()) - 1 > u16::MAX.into()
@@ -207,6 +214,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         return Err(JavaError::DebugPorts { port, size: job.size() }.into());
     }
     let place = placement::check(&args.place, job.size())?;
+    let arguments = fit_heap(&heap, args, job.first_rank())?;
     let jdk = jdk::Jdk::find()?;
     let jar = find_jar()?;
     let library = find_library()?;
@@ -221,11 +229,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         cache,
         native_everywhere: args.native_everywhere.clone(),
         place,
-        arguments: if is_on_another_host {
-            hosts::without_log_files(&args.arguments)
-        } else {
-            args.arguments.clone()
-        },
+        arguments: if is_on_another_host { hosts::without_log_files(&arguments) } else { arguments },
         heap_bytes: args.heap,
         consistency: args.consistency,
         trusts_heap_writers: args.trust_heap_writers,
@@ -248,6 +252,20 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         }
     }
     std::process::exit(code.into())
+}
+
+/// Returns the arguments of `java`, with a heap that fits this machine.
+fn fit_heap(heap: &HeapRequest, args: &Args, rank: u32) -> Result<Vec<OsString>, JavaError> {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let on_host = |message| format!("rank {rank} on {host}: {message}");
+    let machine = MachineMemory::read().map_err(|error| JavaError::NoMemory(on_host(error.to_string())))?;
+    let fitted = heap.fit(&args.arguments, machine, args.site.local_ranks());
+    let fitted = fitted.map_err(|problem| JavaError::NoMemory(on_host(problem)))?;
+    if let Some(notice) = fitted.notice {
+        // A closed standard error must not keep the program from running.
+        let _ = io::stderr().write_all(format!("scifs: {}\n", on_host(notice)).as_bytes());
+    }
+    Ok(fitted.arguments)
 }
 
 /// Runs the coordinator of the parent process's job.

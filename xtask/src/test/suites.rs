@@ -256,6 +256,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the whiteboard example, in two Chromium windows"),
     suite("wheel", Remainder, Busy, 220, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
+    suite("ssh/memory", Remainder, Busy, 90, Programs(python::memory_of_hosts))
+        .about("hosts with little memory: their sizes, Java, and the kernel's kills"),
     suite("ssh/setup", Remainder, Light, 90, Programs(python::setup_of_hosts))
         .about("the logins, copies, networks and mistakes of --hosts"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))

@@ -26,6 +26,8 @@ public final class Overflows {
   public static void onUncaught(Thread thread, Throwable error) {
     if (error instanceof StackOverflowError) {
       note();
+    } else if (error instanceof OutOfMemoryError exhaustion) {
+      Pressure.explain(exhaustion);
     }
   }
 

@@ -57,6 +57,8 @@ public final class Pressure {
 
   private static volatile boolean isSpilling;
 
+  private static volatile boolean hasExplained;
+
   /** The heap was this full after a relief. Another one must wait until it has grown further. */
   private static long floorBytes;
 
@@ -187,6 +189,26 @@ public final class Pressure {
     do {
       Eviction.evictAll();
     } while (Naming.wantedCount() > 0);
+  }
+
+  /** Says what to change, the first time that a thread dies because the JVM's own heap is full. */
+  static void explain(OutOfMemoryError error) {
+    String message = error.getMessage();
+    if (hasExplained || message == null || !message.startsWith("Java heap space")) {
+      return;
+    }
+    hasExplained = true;
+    try {
+      Native.warn(
+          "scifs: "
+              + Heap.jvmName()
+              + " has filled its heap of "
+              + (MAX_BYTES >> 20)
+              + " MiB; raise -Xmx if its machine has room, or store large structures in a static"
+              + " field before you fill them, so that they can move to the cluster's memory");
+    } catch (OutOfMemoryError e) {
+      // The program's handler must still get the original error.
+    }
   }
 
   /** Operations that add mirrors call this before they take the heap's lock. */
