@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from conftest import HERE, wait_until
+from conftest import HERE, SOURCES, wait_until
 
 MIB = 1 << 20
 CGROUPS = Path("/sys/fs/cgroup")
@@ -147,4 +147,29 @@ def test_java_shares_more_data_than_its_host_has_or_says_what_to_change(small):
     small.limit(1, 128)
     _, errors = small.run("scifs java --hosts h1 Hoard 1 static", status=2)
     assert re.search(r"h1: the control group allows only 128.0 MiB .*; provide", errors), errors
+    assert small.oom_kills() == 0
+
+
+def test_a_program_has_three_times_the_memory_of_its_host(small):
+    shutil.copy(SOURCES / "spread/tests/scenario.h", small.hosts.path(0, "."))
+    shutil.copy(SOURCES / "spread/tests/paging.c", small.hosts.path(0, "."))
+    small.run(f"{shutil.which('cc')} -O1 -std=gnu23 paging.c -o paging")
+    small.limit(0, 192)
+    for options in ["", "-o memory=80% --distribute never"]:
+        script = "sh -c 'MIB=576 ./paging fill_and_check; echo $?'"
+        output, errors = small.run(f"scifs spread --hosts h1,h2 {options} -- {script}")
+        assert output == "ok fill_and_check\n0\n"
+        far = re.search(r"had up to (\d+) MiB on other nodes, and waited [\d.]+ s for that\n$", errors)
+        assert far and 576 - 192 < int(far[1]) <= 576, errors
+    assert small.oom_kills() == 0
+
+
+def test_a_process_leaves_a_host_before_that_runs_out_of_memory(small):
+    small.limit(1, 1024)
+    small.limit(2, 128)
+    grow = "perl -e 'push @all, 1 x 1e6 for 1..1200; print scalar @all'"
+    assert small.run(f"scifs spread --hosts h1 --distribute remote -- {grow}")[0] == "1200"
+    output, errors = small.run("scifs spread --hosts h2 --distribute remote -- echo done")
+    assert output == "done\n"
+    assert "stays on rank 0: rank 1 has too little free memory" in errors
     assert small.oom_kills() == 0

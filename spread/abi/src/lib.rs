@@ -4,7 +4,7 @@ pub mod sites;
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 
 use serde::{Deserialize, Serialize};
@@ -69,12 +69,13 @@ impl Settings {
     pub fn is_first_process(&self) -> bool {
         self.report.is_some()
     }
+}
 
-    pub fn memory_file(&self, suffix: &str) -> PathBuf {
-        let mut path = self.job_file.clone().into_os_string();
-        path.push(format!("-{suffix}"));
-        path.into()
-    }
+/// Returns the path of a file for the memory of a process.
+pub fn memory_file(job_file: &Path, suffix: &str) -> PathBuf {
+    let mut path = job_file.as_os_str().to_owned();
+    path.push(format!("-{suffix}"));
+    path.into()
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,7 +91,7 @@ pub struct Cluster {
 }
 
 /// The descriptors that all processes of a job inherit on rank 0.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JobDescriptors {
     /// The table through which they place themselves.
     pub table: i32,
@@ -98,11 +99,33 @@ pub struct JobDescriptors {
     pub pipe: i32,
     /// An instance of inotify, unless the user had none left.
     pub watcher: Option<i32>,
+    /// The files that show the host's free memory, unless they could not be opened.
+    pub gauge: Option<GaugeDescriptors>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GaugeDescriptors {
+    pub meminfo: i32,
+    pub groups: Vec<GroupDescriptors>,
+}
+
+/// The files of a control group with a limit on its memory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GroupDescriptors {
+    pub limit_bytes: u64,
+    pub usage: i32,
+    pub statistics: i32,
 }
 
 impl JobDescriptors {
-    pub fn all(self) -> impl Iterator<Item = i32> {
-        [self.table, self.pipe].into_iter().chain(self.watcher)
+    pub fn all(&self) -> Vec<i32> {
+        let mut all = vec![self.table, self.pipe];
+        all.extend(self.watcher);
+        if let Some(gauge) = &self.gauge {
+            all.push(gauge.meminfo);
+            all.extend(gauge.groups.iter().flat_map(|group| [group.usage, group.statistics]));
+        }
+        all
     }
 }
 
@@ -196,6 +219,8 @@ pub struct Machine {
     pub memory_bytes: AtomicUsize,
     /// The CPUs of rank 0.
     pub home_cpus: AtomicU32,
+    /// The memory is on the cluster, where freeing pages takes round trips. Only speed depends on it.
+    pub is_memory_shared: AtomicBool,
     /// The program keeps its own OpenMP runtime, to which the library's `GOMP_parallel` must pass its calls.
     pub has_own_openmp: AtomicBool,
     /// The user has set `OMP_NUM_THREADS`, and not a program that starts one worker for each CPU.

@@ -36,7 +36,9 @@ use serde::{Deserialize, Serialize};
 ///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one rank.
-/// That lets a program use the memory of the whole cluster.
+///
+/// If the program needs more memory than the machine of rank 0 has, or than a memory= that is set for it, the rest
+/// is kept on the other nodes. They need no rank for that.
 #[derive(Debug, clap::Args)]
 #[command(
     override_usage = "scifs spread <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> \
@@ -78,7 +80,7 @@ Examples:
   scifs spread --nodes 2 --threads 4 --profile -- ./solver
   srun -N 8 scifs with-cluster -- scifs spread -- ./solver
   mpirun -n 8 scifs spread --mount /dsm -- ./solver
-  scifs spread --mount /dsm -- sort -S 200G records.txt";
+  scifs spread --hosts bob:memory=90% -- python3 analyze.py";
 
 fn parse_distribution(text: &str) -> Result<Distribution, &'static str> {
     match text {

@@ -23,6 +23,7 @@ use scifs_spread_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
+use crate::memory::{Miss, Stage};
 use crate::report::{self, OrFail};
 use crate::robust::RobustList;
 use crate::{clocks, memory};
@@ -31,8 +32,11 @@ use crate::{clocks, memory};
 /// and keeps it out of the program's signal sets. [`KICK_MARK`] tells a kick from libc's own use.
 pub(crate) const KICK: i32 = 33;
 const KICK_MARK: i32 = 0x5c1f5;
-/// The clock of the calling thread's user time, which is the kernel's `MAKE_THREAD_CPUCLOCK(0, CPUCLOCK_VIRT)`.
-const OWN_USER_CLOCK: i32 = !0 << 3 | 5;
+/// The clock of the calling thread's user and system time, which is the kernel's
+/// `MAKE_THREAD_CPUCLOCK(0, CPUCLOCK_PROF)`.
+const OWN_CPU_CLOCK: i32 = !0 << 3 | 4;
+/// The first ticks of threads come after such different parts of the interval.
+const TICK_PHASES: i64 = 8;
 pub(crate) const F_SETSIG: i32 = 10;
 pub(crate) const SIGNAL_MAX: i32 = 64;
 /// The error of a system call that must be repeated after a signal's handler, as in the kernel.
@@ -186,11 +190,9 @@ impl Signal {
         self.number == libc::SIGBUS && self.code == libc::BUS_ADRERR
     }
 
-    /// Ends the job if the daemon could not supply a page.
-    fn check_page(&self) {
-        if self.number == libc::SIGBUS && self.is_fault() && memory::is_on_cluster(self.address) {
-            memory::fail_unavailable();
-        }
+    /// Describes a missing page, given the registers at its fault.
+    pub(crate) fn miss(&self, registers: &Registers) -> Miss {
+        if self.is_missing_page() { Miss::new(self.address, registers.fault[0]) } else { Miss::NONE }
     }
 }
 
@@ -391,7 +393,7 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
     let core = own_core();
     if signal.is_fault() || signal.is_system_call() {
         let Some(core) = core.filter(|core| core.stack.load(Relaxed) != 0) else {
-            return on_own_fault(signal, &mut saved.registers.rip);
+            return on_own_fault(signal, &mut saved.registers);
         };
         if signal.is_fault() {
             core.is_blocked.store(true, Relaxed);
@@ -464,10 +466,14 @@ fn pass_to_first_thread(signal: &Signal) {
     }
 }
 
-fn on_own_fault(signal: &Signal, rip: &mut usize) {
-    signal.check_page();
-    *rip = memory::recovery_from(*rip).unwrap_or_else(|| {
+fn on_own_fault(signal: &Signal, registers: &mut Registers) {
+    let rip = registers.rip;
+    registers.rdx = signal.miss(registers).0;
+    registers.rip = memory::recovery_from(rip).unwrap_or_else(|| {
         let Signal { number, address, .. } = signal;
+        if signal.is_missing_page() {
+            Stage::current().check_page(*address);
+        }
         report::fail(format_args!("internal error: signal {number} for {address:#x} at {rip:#x}"))
     });
 }
@@ -746,13 +752,19 @@ pub(crate) fn with_signals_blocked<T>(clone: impl FnOnce() -> T) -> T {
 
 /// Starts a thread that never runs the program.
 pub(crate) fn spawn_helper<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    try_spawn_helper(body).or_fail("start a thread")
+}
+
+pub(crate) fn try_spawn_helper<T: Send + 'static>(
+    body: impl FnOnce() -> T + Send + 'static,
+) -> std::io::Result<JoinHandle<T>> {
     let helper = || {
         set_own_core(std::ptr::null());
         // It may access the program's memory. The other signals are left to the program's threads.
         set_mask(!(bit(libc::SIGSEGV) | bit(libc::SIGBUS)));
         body()
     };
-    with_signals_blocked(|| std::thread::Builder::new().spawn(helper)).or_fail("start a thread")
+    with_signals_blocked(|| std::thread::Builder::new().spawn(helper))
 }
 
 pub(crate) fn auxiliary_value(key: u64) -> u64 {
@@ -835,18 +847,22 @@ impl Cpu {
             .or_fail("intercept system calls, which needs syscall user dispatch (Linux 5.11)");
     }
 
-    /// Stops the calling thread whenever it has used so much more user time. That clock advances when the
-    /// kernel's timer interrupts user code, so a tick does not interrupt a system call.
+    /// Stops the calling thread whenever it has used so much more CPU time, which includes that of its page
+    /// faults. The kernel expires such timers on its way back to user code, so a tick interrupts no system call.
     pub(crate) fn start_ticks(&mut self, nanos: i64) {
         let mut event = [0_i32; size_of::<libc::sigevent>() / size_of::<i32>()];
         event[..5].copy_from_slice(&[KICK_MARK, 0, KICK, libc::SIGEV_THREAD_ID, self.core.id()]);
         let mut timer = 0_i32;
-        let arguments = [OWN_USER_CLOCK as usize, event.as_ptr() as usize, &raw mut timer as usize];
+        let arguments = [OWN_CPU_CLOCK as usize, event.as_ptr() as usize, &raw mut timer as usize];
         if Call::new(libc::SYS_timer_create, &arguments).make().is_err() {
-            return report::warn("a process can move only when it makes a system call; raise `ulimit -i`");
+            return report::warn(
+                "a process can move, or start to page, only in a system call; raise `ulimit -i`",
+            );
         }
         self.timer = Some(timer);
-        let setting = [[nanos / clocks::SECOND, nanos % clocks::SECOND]; 2];
+        // Threads that start together and share a CPU would otherwise all run for a whole interval before any stops.
+        let first = nanos - i64::from(timer) % TICK_PHASES * nanos / TICK_PHASES;
+        let setting = [nanos, first].map(|nanos| [nanos / clocks::SECOND, nanos % clocks::SECOND]);
         Call::new(libc::SYS_timer_settime, &[timer as usize, 0, setting.as_ptr() as usize])
             .make()
             .or_fail("start a timer");
@@ -873,6 +889,7 @@ impl Cpu {
         // This becomes the stack pointer for a moment, so there must be room for a signal's frame below it.
         let place = (start + SIGNAL_STACK_BYTES - size_of::<UserContext>()) as *mut UserContext;
         let core = &*self.core;
+        let stage = Stage::current();
         let enter = || {
             let was_blocked = core.is_blocked.swap(false, SeqCst);
             // SAFETY: the signal stack is unused, and `scifs_leave` restores the registers that a call
@@ -901,7 +918,9 @@ impl Cpu {
                 Stop::Call
             }
             Some(signal) => {
-                signal.check_page();
+                if signal.is_missing_page() {
+                    stage.check_page(signal.address);
+                }
                 Stop::Fault(*signal)
             }
         }

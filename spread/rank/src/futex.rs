@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::clocks::{self, SECOND};
 use crate::cpu::{Call, Context};
 use crate::lock;
+use crate::memory::paging::Pin;
 use crate::memory::{self, FUTEX_TABLE_WORDS};
 
 const BUCKET_BITS: u32 = 14;
@@ -288,13 +289,30 @@ impl Wake {
     }
 }
 
+/// Wakes one sleeper on a word that only rank 0 has, whether [`pass_on`] has made its sleep private or not.
+pub(crate) fn wake_in_kernel(word: usize) -> Result<usize> {
+    let private = if memory::may_be_absent(word) { libc::FUTEX_PRIVATE_FLAG } else { 0 };
+    Call::new(libc::SYS_futex, &[word, (libc::FUTEX_WAKE | private) as usize, 1]).make()
+}
+
+/// Returns the word of the priority-inheriting lock for which a call may sleep.
+fn owned_word(call: Call) -> Option<usize> {
+    let [word, operation, _, _, second_word, _] = call.arguments;
+    let word = match operation as i32 & libc::FUTEX_CMD_MASK {
+        libc::FUTEX_LOCK_PI | libc::FUTEX_LOCK_PI2 => word,
+        libc::FUTEX_WAIT_REQUEUE_PI => second_word,
+        _ => return None,
+    };
+    memory::may_be_absent(word).then_some(word)
+}
+
 /// Makes any call of futex(2) in this kernel, which needs the real addresses. It has no effect if it fails
 /// with `EFAULT`, and so can be repeated after the words have been fetched.
 pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     let [word, operation, _, timeout, second_word, _] = call.arguments;
     let command = operation as i32 & libc::FUTEX_CMD_MASK;
     // The kernel identifies other futexes by their page, which comes and goes.
-    if memory::is_shareable(word) {
+    if memory::may_be_absent(word) {
         look_up(word, operation)?;
         if matches!(command, libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE) {
             look_up(second_word, operation)?;
@@ -310,9 +328,11 @@ pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     }
     let has_second_word =
         matches!(command, libc::FUTEX_WAKE_OP | libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI);
+    // The kernel writes the word of a lock after it has handed that over, and cannot fail then.
+    let _pin = owned_word(call).map(|word| (Pin::new(word, true), memory::claim_word(word)));
     loop {
         match call.make_interruptibly() {
-            Err(Errno::FAULT) if memory::is_shareable(word) => {}
+            Err(Errno::FAULT) if memory::may_be_absent(word) => {}
             result => return result,
         }
         if is_wait || command == libc::FUTEX_CMP_REQUEUE {

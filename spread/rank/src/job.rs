@@ -1,23 +1,31 @@
 //! The table that all processes of a job share on rank 0.
 //!
 //! It is a memfd that is handed down through `fork` and `exec`. Any process can be killed at any time, so the
-//! table has no locks. It decides only where processes run and which CPU times they see.
+//! table has no locks. It decides only where processes run, how much memory they keep here, and which CPU times
+//! they see.
 
 #![allow(unsafe_code)]
 
+use std::fmt::Display;
 use std::fs::File;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64};
 
 use rustix::fs::MemfdFlags;
 use rustix::fs::inotify::{self, CreateFlags};
 use rustix::io::FdFlags;
 use rustix::mm::{self, MapFlags, ProtFlags};
-use scifs_spread_abi::{JobDescriptors, RANKS_MAX};
+use rustix::process::{Pid, Signal, kill_process};
+use scifs_spread_abi::{JobDescriptors, RANKS_MAX, memory_file};
 use scifs_spread_policy::Loads;
 
+use crate::memory::budget::{self, Ledger};
 use crate::procfs;
 use crate::report::{self, OrFail};
 
@@ -30,6 +38,8 @@ pub(crate) struct Table {
     /// The CPU time of all processes on other ranks, in nanoseconds.
     pub(crate) remote_work: AtomicI64,
     pub(crate) traffic: Traffic,
+    pub(crate) ledger: Ledger,
+    launcher: LauncherPipe,
     /// A process other than the first has had threads, and has written the profile if the user wants one.
     pub(crate) has_child_with_threads: AtomicBool,
     /// The first process is exiting.
@@ -44,6 +54,14 @@ pub(crate) struct Table {
     bytes_per_second: AtomicI64,
     loads: [AtomicU64; Loads::cells(RANKS_MAX)],
     usages: [RemoteUsage; PROCESS_IDS],
+}
+
+/// Where the first process has the pipe on which it tells the launcher why the job ends.
+#[repr(C)]
+struct LauncherPipe {
+    process: AtomicI32,
+    descriptor: AtomicI32,
+    inode: AtomicU64,
 }
 
 /// What the processes that have moved as a whole have cost, for the profile.
@@ -85,7 +103,9 @@ impl RemoteUsage {
 
 struct Job {
     table: &'static Table,
-    _file: OwnedFd,
+    file: OwnedFd,
+    /// The job's file on the cluster.
+    path: PathBuf,
     pipe: OwnedFd,
     watcher: Option<OwnedFd>,
 }
@@ -93,7 +113,7 @@ struct Job {
 static JOB: OnceLock<Job> = OnceLock::new();
 
 /// Creates and maps the table in the job's first program.
-pub(crate) fn create() -> JobDescriptors {
+pub(crate) fn create(path: &Path) -> JobDescriptors {
     let file = rustix::fs::memfd_create("scifs-spread-job", MemfdFlags::CLOEXEC).or_fail("create a table");
     rustix::fs::ftruncate(&file, size_of::<Table>() as u64).or_fail("create a table");
     let table = report::keep(&file);
@@ -106,23 +126,27 @@ pub(crate) fn create() -> JobDescriptors {
         table: table.as_raw_fd(),
         pipe: pipe.as_raw_fd(),
         watcher: watcher.as_ref().map(AsRawFd::as_raw_fd),
+        gauge: budget::open_gauge(),
     };
-    adopt(table, pipe, watcher);
+    adopt(path, table, pipe, watcher);
     descriptors
 }
 
 /// Takes what the previous program has passed.
-pub(crate) fn inherit(descriptors: JobDescriptors) {
+pub(crate) fn inherit(path: &Path, descriptors: &JobDescriptors) {
     let take = |number| {
         let file = report::inherit(number);
         rustix::io::fcntl_setfd(&file, FdFlags::CLOEXEC).or_fail("inherit the job's descriptors");
         report::guard(&file);
         file
     };
-    adopt(take(descriptors.table), take(descriptors.pipe), descriptors.watcher.map(take));
+    adopt(path, take(descriptors.table), take(descriptors.pipe), descriptors.watcher.map(take));
+    if let Some(gauge) = &descriptors.gauge {
+        budget::inherit_gauge(gauge, |number| take(number).into());
+    }
 }
 
-fn adopt(file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
+fn adopt(path: &Path, file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
     let protection = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: the mapping replaces no other.
     let table =
@@ -130,7 +154,7 @@ fn adopt(file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
             .or_fail("map the job's table");
     // SAFETY: the table consists of atomics, and is never unmapped.
     let table = unsafe { &*table.cast() };
-    JOB.get_or_init(|| Job { table, _file: file, pipe, watcher });
+    JOB.get_or_init(|| Job { table, file, path: path.into(), pipe, watcher });
 }
 
 fn job() -> &'static Job {
@@ -150,6 +174,43 @@ pub(crate) fn watcher() -> Option<&'static OwnedFd> {
 
 pub(crate) fn table() -> &'static Table {
     job().table
+}
+
+pub(crate) fn table_descriptor() -> RawFd {
+    job().file.as_raw_fd()
+}
+
+/// Returns a new path on the cluster, and the suffix by which it differs from that of the job's file.
+pub(crate) fn name_memory_file() -> (PathBuf, String) {
+    let suffix = format!("{:016x}", RandomState::new().hash_one(std::process::id()));
+    (memory_file(&job().path, &suffix), suffix)
+}
+
+/// Lets the other processes [`fail`] the job. The first process calls this in each of its programs.
+pub(crate) fn publish_launcher_pipe() {
+    let launcher = &table().launcher;
+    let descriptor = report::LAUNCHER.number();
+    launcher.process.store(std::process::id().cast_signed(), SeqCst);
+    launcher.descriptor.store(descriptor, SeqCst);
+    launcher.inode.store(procfs::link_to(descriptor).metadata().map_or(0, |pipe| pipe.ino()), SeqCst);
+}
+
+/// Ends the whole job, from any of its processes. A script would otherwise go on without the one that has failed.
+pub(crate) fn fail(reason: impl Display) -> ! {
+    let launcher = &table().launcher;
+    let first = Pid::from_raw(launcher.process.load(SeqCst));
+    let path = format!("/proc/{}/fd/{}", launcher.process.load(SeqCst), launcher.descriptor.load(SeqCst));
+    // The first process may have ended, and another may have its ID.
+    let is_pipe = Path::new(&path).metadata().is_ok_and(|pipe| pipe.ino() == launcher.inode.load(SeqCst));
+    if is_pipe
+        && let Some(first) = first
+        && let Ok(mut pipe) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(path)
+        && pipe.write_all(format!("{reason}\n").as_bytes()).is_ok()
+        && kill_process(first, Signal::KILL).is_ok()
+    {
+        report::die();
+    }
+    report::fail(reason)
 }
 
 impl Table {

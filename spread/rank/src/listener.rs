@@ -16,6 +16,7 @@ use scifs_spread_abi::Settings;
 use crate::broker::{Broker, Client};
 use crate::features::Processor;
 use crate::link::{Key, Link, Route};
+use crate::memory::budget;
 use crate::report::{self, OrFail};
 use crate::wire::{Hello, Reply};
 use crate::{foresight, remote};
@@ -59,6 +60,7 @@ pub(crate) fn serve(settings: &Settings) -> ! {
     process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).or_fail("raise a limit");
     // The workers inherit these.
     Processor::of_this_rank();
+    budget::open_gauge();
     foresight::share_facts_of_rank();
     let (broker, client) = Broker::new().or_fail("create a socket");
     let mut listener = Listener {

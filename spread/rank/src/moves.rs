@@ -4,6 +4,7 @@
 //! depend on where the memory is. The thread that moves the process first makes all residents stop. Threads in
 //! other system calls are not disturbed: the kernel has only copies of their buffers.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
@@ -18,7 +19,7 @@ use crate::cpu::{self, Call};
 use crate::curfew::Pass;
 use crate::link::Key;
 use crate::memory::image::{self, DepartError, Image, Lineage};
-use crate::memory::{self, Stage};
+use crate::memory::{self, Stage, paging};
 use crate::peer::{AttachError, Peer};
 use crate::process::Process;
 use crate::robust::RobustList;
@@ -31,6 +32,8 @@ const AWAY_INTERVAL: i64 = SECOND / 10;
 const RANDOM_INTERVAL: i64 = SECOND / 100;
 /// What any move costs, for its connection and for the first touch of each library.
 const MOVE_SECONDS_MIN: f64 = 0.02;
+/// A rank that has had too little memory is not tried again for this long.
+const FULL_INTERVAL: i64 = 10 * SECOND;
 /// A smaller move does not show the rate of the link.
 const MEASURED_BYTES_MIN: usize = 16 << 20;
 /// These are assumed until the job has measured its link.
@@ -46,6 +49,8 @@ struct Reviewer {
     work: i64,
     /// A forced distribution leaves the process on rank 0 until then.
     held_until: i64,
+    /// The ranks that have lacked the memory for the process, and until when they count as having no CPUs.
+    full_until: BTreeMap<usize, i64>,
 }
 
 #[derive(Debug)]
@@ -107,8 +112,13 @@ impl Moves {
             Distribution::Remote | Distribution::Random => now,
             Distribution::Never | Distribution::RemoteThreads | Distribution::RandomThreads => i64::MAX,
         };
-        let reviewer =
-            Reviewer { placement: Placement::default(), reviewed_at: now, work: work_nanos(), held_until: 0 };
+        let reviewer = Reviewer {
+            placement: Placement::default(),
+            reviewed_at: now,
+            work: work_nanos(),
+            held_until: 0,
+            full_until: BTreeMap::new(),
+        };
         Self {
             distribution,
             cpus,
@@ -124,12 +134,8 @@ impl Moves {
         }
     }
 
-    /// Returns the user time after which a thread must stop for a review, if the process has any.
-    pub(crate) fn tick(&self, is_away: bool) -> Option<i64> {
-        (self.next_review.load(SeqCst) != i64::MAX).then(|| self.interval(is_away))
-    }
-
-    fn interval(&self, is_away: bool) -> i64 {
+    /// Returns the CPU time after which a thread must stop for a review.
+    pub(crate) fn interval(&self, is_away: bool) -> i64 {
         match self.distribution {
             Distribution::Random => RANDOM_INTERVAL,
             _ if is_away => AWAY_INTERVAL,
@@ -266,6 +272,10 @@ impl Process {
         };
         let active = runners::take_active_nanos() + active_nanos;
         let work = work_nanos();
+        let move_seconds = MOVE_SECONDS_MIN
+            + own_bytes as f64 / job::table().bytes_per_second().unwrap_or(USUAL_BYTES_PER_SECOND);
+        // More CPUs are of no use to a process that waits for its memory, and sharing would make that far slower.
+        let is_paging = seconds(paging::nanos_since_paging()) < move_seconds;
         let mut reviewer = lock(&moves.reviewer);
         let work = (work - std::mem::replace(&mut reviewer.work, work)).max(0);
         let sample = ProcessSample {
@@ -277,12 +287,16 @@ impl Process {
             work: seconds(work),
             calls: moves.calls.swap(0, SeqCst),
             round_trip: seconds(job::table().round_trip().unwrap_or(USUAL_ROUND_TRIP)),
-            move_seconds: MOVE_SECONDS_MIN
-                + own_bytes as f64 / job::table().bytes_per_second().unwrap_or(USUAL_BYTES_PER_SECOND),
-            can_move,
+            move_seconds,
+            can_move: can_move && (rank != 0 || !is_paging),
         };
-        let decision = reviewer.placement.review(job::table().loads(&moves.cpus), &sample);
-        moves.may_spread_threads.store(decision.may_spread_threads, SeqCst);
+        let mut cpus = moves.cpus.clone();
+        reviewer.full_until.retain(|_, time| *time > now);
+        for full in reviewer.full_until.keys() {
+            cpus[*full] = 0;
+        }
+        let decision = reviewer.placement.review(job::table().loads(&cpus), &sample);
+        moves.may_spread_threads.store(decision.may_spread_threads && !is_paging, SeqCst);
         decision.rank
     }
 
@@ -342,6 +356,9 @@ impl Process {
             Err(_) if curfew::has_begun() => {}
             Ok(image) => *current = Some(Arc::new(image)),
             Err(error) => {
+                if let DepartError::Room(_) = error {
+                    lock(&self.moves.reviewer).full_until.insert(rank, clocks::now() + FULL_INTERVAL);
+                }
                 self.moves.hold();
                 self.report_staying(&error);
             }
@@ -356,6 +373,9 @@ impl Process {
         let tick = self.moves.interval(true);
         let hello = Hello::Host { bytes: shared.bytes(), fixed: shared.fixed(), tick };
         let peer = Peer::attach(rank, &self.settings.endpoints[rank], &key, &hello)?;
+        if peer.host.slack_bytes < Lineage::own_bytes() as i64 {
+            return Err(DepartError::Room(rank));
+        }
         // Waiting for a CPU says nothing about the link.
         let unhindered_now = || clocks::now() - procfs::nanos_without_cpu();
         let start = unhindered_now();

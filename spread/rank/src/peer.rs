@@ -97,6 +97,7 @@ pub(crate) struct Host {
     pub(crate) node: Option<u32>,
     pub(crate) cpus: u32,
     pub(crate) memory_bytes: usize,
+    pub(crate) slack_bytes: i64,
     pub(crate) address: SocketAddr,
 }
 
@@ -122,12 +123,12 @@ impl Peer {
         let welcome =
             link.trust().and_then(|()| link.sender.send(hello)).and_then(|()| link.receiver.receive());
         let welcome: Welcome = welcome.unwrap_or_else(|error| Err(error.to_string()));
-        let Description { node, cpus, memory_bytes, processor } =
+        let Description { node, cpus, memory_bytes, slack_bytes, processor } =
             welcome.map_err(|problem| AttachError::Refused { rank, problem })?;
         if let Some(difference) = processor.difference_from(Processor::of_this_rank()) {
             return Err(AttachError::Processor { rank, difference });
         }
-        Ok(Self::new(rank, Host { node, cpus, memory_bytes, address }, link))
+        Ok(Self::new(rank, Host { node, cpus, memory_bytes, slack_bytes, address }, link))
     }
 
     /// Connects to a worker that this one has forked.

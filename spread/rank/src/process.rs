@@ -1,13 +1,13 @@
 //! What the threads of one of the program's processes share, and its use of the other ranks.
 
-use std::hash::{BuildHasher, RandomState};
-use std::os::fd::RawFd;
+use std::fs::File;
+use std::os::fd::{AsFd, RawFd};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 
-use scifs_spread_abi::{Cluster, Distribution, Settings, file_bytes};
+use scifs_spread_abi::{Cluster, Distribution, JobDescriptors, Settings, file_bytes};
 
 use crate::clocks::{self, seconds};
 use crate::cpu::{self, Call};
@@ -16,6 +16,7 @@ use crate::futex::{Table, Wake};
 use crate::link::Key;
 use crate::loader::Executable;
 use crate::meetings::Meetings;
+use crate::memory::budget::{self, Summary};
 use crate::memory::{self, ClusterFile, Stage, image};
 use crate::moves::Moves;
 use crate::peer::AttachError;
@@ -51,8 +52,7 @@ pub(crate) struct Process {
 
 /// Creates a file on the cluster, and has the other ranks map it.
 fn attach(settings: &Settings, bytes: usize) -> Result<(ClusterFile, Peers), AttachError> {
-    let suffix = format!("{:016x}", RandomState::new().hash_one(std::process::id()));
-    let path = settings.memory_file(&suffix);
+    let (path, suffix) = job::name_memory_file();
     let attached = ClusterFile::create(path.clone(), bytes).map_err(AttachError::from).and_then(|file| {
         let peers = Peers::attach(settings, file.node()?, &suffix, bytes)?;
         Ok((file, peers))
@@ -75,14 +75,19 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
     };
     let bytes = file_bytes(memory_bytes) as usize;
     memory::start_privately(bytes);
-    if let Some(cluster) = &settings.cluster {
-        job::inherit(cluster.descriptors);
-        if !settings.is_first_process() && report::stderr_identity() != cluster.stderr {
-            report::suppress_warnings();
+    let descriptors = match &settings.cluster {
+        Some(cluster) => {
+            job::inherit(&settings.job_file, &cluster.descriptors);
+            if !settings.is_first_process() && report::stderr_identity() != cluster.stderr {
+                report::suppress_warnings();
+            }
+            None
         }
-    }
+        None => Some(create_job(settings)),
+    };
     let mut peers = None;
     if settings.is_first_process() {
+        job::publish_launcher_pipe();
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
         memory::shared().attach(file);
         for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
@@ -90,13 +95,10 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         }
         let cpus =
             [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.host.cpus)).collect();
-        settings.cluster.get_or_insert_with(|| Cluster {
-            cpus,
-            memory_bytes,
-            started,
-            descriptors: job::create(),
-            stderr: report::stderr_identity(),
-        });
+        if let Some(descriptors) = descriptors {
+            let stderr = report::stderr_identity();
+            settings.cluster = Some(Cluster { cpus, memory_bytes, started, descriptors, stderr });
+        }
         peers = Some(attached);
     }
     let machine = &memory::board().machine;
@@ -114,6 +116,14 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         memory::board().sites.start_recording();
     }
     peers
+}
+
+fn create_job(settings: &Settings) -> JobDescriptors {
+    let descriptors = job::create(&settings.job_file);
+    let file = File::open(&settings.job_file).or_fail("open the job's file");
+    let share = scifs_client::gateway::configured_memory(file.as_fd()).or_fail("query the node's memory");
+    budget::set_share(share.unwrap_or(0));
+    descriptors
 }
 
 fn cluster(settings: &Settings) -> &Cluster {
@@ -183,7 +193,7 @@ impl Process {
     }
 
     pub(crate) fn job_descriptors(&self) -> impl Iterator<Item = RawFd> {
-        cluster(&self.settings).descriptors.all()
+        cluster(&self.settings).descriptors.all().into_iter()
     }
 
     pub(crate) fn peers(&self) -> Option<&Peers> {
@@ -246,12 +256,11 @@ impl Process {
 
     /// Returns whether the memory must be in the file from the start.
     pub(crate) fn starts_shared(&self) -> bool {
-        // The user may have started such a job for the memory of the other nodes.
-        let distribution = self.settings.options.distribution;
-        let wants_memory_of_cluster = self.settings.is_first_process()
-            && (self.settings.size == 1
-                || matches!(distribution, Distribution::Always | Distribution::Never));
-        wants_memory_of_cluster || !memory::may_reserve_privately()
+        // The threads of such a job leave at once, so its memory would only have to be moved.
+        let will_spread = self.settings.is_first_process()
+            && self.settings.size > 1
+            && self.settings.options.distribution == Distribution::Always;
+        will_spread || !memory::may_reserve_privately()
     }
 
     /// Shares the memory although no thread is leaving. The caller must have blocked signals.
@@ -332,6 +341,7 @@ impl Process {
     /// Prints the last messages before the process exits.
     pub(crate) fn finish(&self) {
         self.moves.release();
+        budget::close_account();
         if self.settings.is_first_process() {
             image::if_away(|image| image.pass.waive());
             curfew::impose();
@@ -349,15 +359,32 @@ impl Process {
             if report::has_stderr_of_job() || !self.settings.options.prints_profile {
                 table.has_child_with_threads.store(true, SeqCst);
             }
-        } else if report::CONSOLE.is_terminal() {
-            let work = seconds(table.remote_work.load(SeqCst)) + home_user_seconds();
-            let elapsed = seconds(clocks::now() - cluster(&self.settings).started);
-            let total = self.cpus.total();
-            report::say(&format!(
-                "the job kept {:.1} of {total} CPUs busy for {elapsed:.1} s",
-                work / elapsed
-            ));
+        } else {
+            self.say_last_line();
         }
+    }
+
+    /// A job that has paged says so even in a log, because that may have made it much slower.
+    fn say_last_line(&self) {
+        let paging = Summary::so_far();
+        if paging.peak_bytes == 0 && !report::CONSOLE.is_terminal() {
+            return;
+        }
+        let work = seconds(job::table().remote_work.load(SeqCst)) + home_user_seconds();
+        let elapsed = seconds(clocks::now() - cluster(&self.settings).started);
+        let mut line = format!(
+            "the job kept {:.1} of {} CPUs busy for {elapsed:.1} s",
+            work / elapsed,
+            self.cpus.total()
+        );
+        if paging.peak_bytes > 0 {
+            let peak = budget::size(paging.peak_bytes);
+            line += &format!(
+                ", had up to {peak} on other nodes, and waited {:.1} s for that",
+                paging.waited_seconds
+            );
+        }
+        report::say(&line);
     }
 }
 

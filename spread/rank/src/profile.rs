@@ -10,6 +10,7 @@ use scifs_spread_abi::{PAGE_BYTES, Settings};
 use scifs_spread_policy::Interval;
 use serde::{Deserialize, Serialize};
 
+use crate::memory::budget::{self, Summary};
 use crate::memory::{self, WINDOW_OFFSET};
 use crate::samples::Access;
 use crate::space::Space;
@@ -71,6 +72,7 @@ struct Profile {
     ranks: usize,
     threads: u32,
     processes: Processes,
+    far_memory: Summary,
     regions: Vec<Region>,
 }
 
@@ -248,6 +250,7 @@ impl Profiler {
             ranks: self.settings.size,
             threads,
             processes: Processes::so_far(),
+            far_memory: Summary::so_far(),
             regions,
         };
         if self.settings.options.prints_profile && report::has_stderr_of_job() {
@@ -292,10 +295,19 @@ impl fmt::Display for Processes {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, seconds, ranks, threads, processes, regions } = self;
+        let Self { program, seconds, ranks, threads, processes, far_memory, regions } = self;
         writeln!(f, "\nProfile of {program}: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
         if processes.departures > 0 {
             writeln!(f, "{processes}")?;
+        }
+        if far_memory.peak_bytes > 0 {
+            let [peak, written, fetched] =
+                [far_memory.peak_bytes, far_memory.written_bytes, far_memory.fetched_bytes].map(budget::size);
+            writeln!(
+                f,
+                "Far memory:      up to {peak} on other nodes; {written} written, {fetched} fetched"
+            )?;
+            writeln!(f, "Waiting for it:  {:.2} s, in all threads together\n", far_memory.waited_seconds)?;
         }
         writeln!(f, "   TIME (s)     CALLS  SPEED-UP  PLACEMENT    REGION")?;
         for Region { function, calls, seconds, speedup, placement, contended, .. } in regions {

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::fs::File;
 use std::io::{Cursor, Write};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Mutex, OnceLock};
@@ -56,7 +57,39 @@ pub(crate) fn forget(descriptor: &impl AsRawFd) {
     lock(&OWN_DESCRIPTORS).remove(&descriptor.as_raw_fd());
 }
 
-/// Takes a descriptor that the launcher has passed.
+/// A descriptor of [`try_keep`] that is given back to the program when it is closed.
+#[derive(Debug)]
+pub(crate) struct Kept(File);
+
+impl Kept {
+    pub(crate) fn new(original: &impl AsFd) -> rustix::io::Result<Self> {
+        try_keep(original).map(|kept| Self(kept.into()))
+    }
+
+    pub(crate) fn file(&self) -> &File {
+        &self.0
+    }
+}
+
+impl AsFd for Kept {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl AsRawFd for Kept {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        forget(&self.0);
+    }
+}
+
+/// Takes a descriptor that the launcher has passed, or that a raw system call has returned.
 pub(crate) fn inherit(number: RawFd) -> OwnedFd {
     // SAFETY: the settings name each descriptor once, and nothing else owns it.
     unsafe { OwnedFd::from_raw_fd(number) }
@@ -175,6 +208,11 @@ pub(crate) fn fail(reason: impl Display) -> ! {
     let (outlet, prefix) = if LAUNCHER.number() == NO_PIPE { (&CONSOLE, PREFIX) } else { (&LAUNCHER, "") };
     let _ = writeln!(line, "{prefix}{reason}");
     outlet.write(&String::from_utf8_lossy(&line.get_ref()[..line.position() as usize]));
+    die()
+}
+
+/// Ends the process without a word.
+pub(crate) fn die() -> ! {
     // SAFETY: the calls take no pointers.
     unsafe {
         libc::kill(libc::getpid(), libc::SIGKILL);

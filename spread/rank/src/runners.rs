@@ -86,6 +86,8 @@ pub(crate) struct Registry {
 static REGISTRY: Mutex<Registry> =
     Mutex::new(Registry { meters: Vec::new(), ended: Usage { active: 0, work: 0 }, ended_active: 0 });
 pub(crate) static IS_PROFILING: AtomicBool = AtomicBool::new(false);
+/// The length of the registry's list, for those who must not take its lock.
+static COUNT: AtomicU32 = AtomicU32::new(0);
 static IS_PAUSED: AtomicU32 = AtomicU32::new(0);
 
 /// The ID under which [`measure`] reports the runners that have ended.
@@ -95,10 +97,16 @@ pub(crate) fn registry() -> MutexGuard<'static, Registry> {
     lock(&REGISTRY)
 }
 
+/// If the caller is that thread, no other can begin until the caller starts it.
+pub(crate) fn has_single_thread() -> bool {
+    COUNT.load(SeqCst) == 1
+}
+
 impl Registry {
     /// Forgets the threads that a forked child lacks.
     pub(crate) fn clear(&mut self) {
         std::mem::forget(std::mem::take(&mut self.meters));
+        COUNT.store(0, SeqCst);
         self.ended_active = 0;
     }
 
@@ -182,6 +190,7 @@ impl Runner {
             access: None,
         }));
         registry().meters.push(Arc::clone(&meter));
+        COUNT.fetch_add(1, SeqCst);
         self.meter = Some(meter);
     }
 
@@ -215,6 +224,7 @@ impl Drop for Runner {
         if let Some(meter) = &self.meter {
             let mut registry = registry();
             registry.meters.retain(|other| !Arc::ptr_eq(other, meter));
+            COUNT.fetch_sub(1, SeqCst);
             registry.ended.add(lock(meter).read());
             registry.ended_active += lock(meter).take_active();
         }

@@ -23,7 +23,7 @@ pub(crate) enum Hello {
     /// Asks for a process that maps the file with this suffix and size. The answer is a [`Welcome`].
     Attach { suffix: String, bytes: usize },
     /// Asks for a process that holds the private memory of one that is away. Its threads return to rank 0
-    /// after each `tick` of user time, in nanoseconds. The answer is a [`Welcome`].
+    /// after each `tick` of CPU time, in nanoseconds. The answer is a [`Welcome`].
     Host { bytes: usize, fixed: Option<Range<usize>>, tick: i64 },
     /// Makes the rank accept no further connections. The answer is a [`Reply::Done`].
     Retire,
@@ -39,6 +39,8 @@ pub(crate) struct Description {
     pub(crate) cpus: u32,
     /// The RAM of the machine.
     pub(crate) memory_bytes: usize,
+    /// How much of it a process that is away may take now.
+    pub(crate) slack_bytes: i64,
     pub(crate) processor: Processor,
 }
 
@@ -205,7 +207,7 @@ pub(crate) struct Arrival {
     pub(crate) reason: Reason,
     pub(crate) inputs: Inputs,
     pub(crate) feedback: Feedback,
-    /// The worker is running out of mappings.
+    /// The worker is running out of mappings, or its host of memory.
     pub(crate) is_crowded: bool,
     /// The most private memory that the worker has had.
     pub(crate) peak_kibibytes: i64,

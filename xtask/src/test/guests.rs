@@ -75,6 +75,13 @@ pub(super) fn data(runner: &Runner) -> Result<(), Error> {
     runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug(), race]))
 }
 
+pub(super) fn paging(runner: &Runner) -> Result<(), Error> {
+    let program = paths::debug().join("paging");
+    let source = paths::workspace().join("spread/tests/paging.c");
+    output_of(Command::new("cc").args(["-O1", "-o"]).args([&program, &source]))?;
+    runner.count(in_guest(&["--cpus", "2"]).arg("tests/guest/paging.sh").args([scifs_program(), program]))
+}
+
 pub(super) fn hosts(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Hosts])?;
     runner.count(

@@ -188,6 +188,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("unit tests on soft-RoCE, in a guest"),
     suite("verbs/data", EveryCommit, Busy, 190, Programs(guests::data))
         .about("litmus tests, races and one-sided transfers over soft-RoCE, in a guest"),
+    suite("verbs/paging", EveryCommit, Busy, 90, Programs(guests::paging))
+        .about("a program pages its memory on Debian 12's kernel, in a guest"),
     suite("old-kernel", EveryCommit, Busy, 170, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
     suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
@@ -205,10 +207,12 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 60, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
-    suite("spread", EveryCommit, Busy, 100, Rust(SPREAD, rust::spread))
+    suite("spread", EveryCommit, Busy, 170, Rust(SPREAD, rust::spread))
         .about("processes, threads and OpenMP on two hosts, as an ordinary user"),
     suite("ssh/jobs", EveryCommit, Light, 150, Programs(python::jobs_on_hosts))
         .about("jobs with --hosts and their endings, through sshd as ordinary users"),
+    suite("ssh/memory", EveryCommit, Busy, 130, Programs(python::memory_of_hosts))
+        .about("hosts with little memory: their sizes, Java, and the kernel's kills"),
     suite("jvm/2", EveryCommit, Alone, 55, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a part of the tests of scifs java"),
     suite("jvm/3", EveryCommit, Alone, 10, Rust(LAUNCHER.part("3/3"), jvm::launcher))
@@ -256,8 +260,6 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the whiteboard example, in two Chromium windows"),
     suite("wheel", Remainder, Busy, 220, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
-    suite("ssh/memory", Remainder, Busy, 90, Programs(python::memory_of_hosts))
-        .about("hosts with little memory: their sizes, Java, and the kernel's kills"),
     suite("ssh/setup", Remainder, Light, 90, Programs(python::setup_of_hosts))
         .about("the logins, copies, networks and mistakes of --hosts"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::ptr;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use isolation::{ARENA_BYTES, Isolator, Site};
 use scifs_heap::{Sharing, ThreadHeap};
@@ -56,7 +56,6 @@ static ADDRESSES: LazyLock<Range<usize>> = LazyLock::new(|| {
 });
 static THREADS: AtomicU32 = AtomicU32::new(0);
 static FORKS: AtomicU32 = AtomicU32::new(0);
-static HAS_SPREAD: AtomicBool = AtomicBool::new(false);
 /// The heaps of threads that have exited, or zeros. It has no lock, which a forked child might find held.
 static IDLE: OwnPage<[AtomicUsize; 4096]> = OwnPage([const { AtomicUsize::new(0) }; _]);
 static EXIT_HOOK: ExitHook = ExitHook::new(on_thread_exit);
@@ -258,7 +257,6 @@ extern "C" fn on_thread_exit(_: *mut c_void) {
 /// Gives a forked child a new identity, so that it takes over the locks of the threads that it lacks.
 pub(crate) fn forget_parent() {
     FORKS.fetch_add(1, SeqCst);
-    HAS_SPREAD.store(false, Relaxed);
     slot().set(NEW);
     // Each page that a child writes is copied, and there cannot be more idle heaps than have been created.
     for idle in IDLE.iter().take(THREADS.load(SeqCst) as usize).filter(|idle| idle.load(SeqCst) != 0) {
@@ -294,12 +292,8 @@ fn allocate(request: Request) -> *mut c_void {
     }
 }
 
-/// Returns whether the process is known to share its memory. It stays shared when the threads return.
 fn is_shared() -> bool {
-    if !HAS_SPREAD.load(Relaxed) && sys::is_spread() {
-        HAS_SPREAD.store(true, Relaxed);
-    }
-    HAS_SPREAD.load(Relaxed)
+    sys::board().machine.is_memory_shared.load(Relaxed)
 }
 
 fn memory_bytes() -> usize {

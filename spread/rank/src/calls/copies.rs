@@ -14,7 +14,7 @@ use super::mirror::{Allocator, Buffer, Mirror};
 use super::pace::{Pace, STEP_BYTES, Write};
 use super::parameter::{Flow, Length, Parameter, Region, Written, int, unsigned};
 use crate::cpu::{Call, KICK, bit};
-use crate::memory::{self, KERNEL_ADDRESS};
+use crate::memory::{self, KERNEL_ADDRESS, paging};
 use crate::procfs;
 
 /// The kernel's limit for one read or write.
@@ -112,8 +112,11 @@ pub(super) struct Invocation<'a> {
 
 /// Returns whether the kernel cannot use the program's own memory.
 fn needs_copy(address: usize, bytes: usize) -> bool {
+    let end = address.saturating_add(bytes.max(1));
     address != 0
-        && (memory::is_shareable(address) || memory::is_shareable(address.saturating_add(bytes.max(1) - 1)))
+        && (memory::is_shareable(address)
+            || memory::is_shareable(end - 1)
+            || paging::has_outlier(&(address..end)))
 }
 
 impl<'a> Invocation<'a> {
@@ -129,6 +132,11 @@ impl<'a> Invocation<'a> {
             message: None,
             pace: Pace::default(),
         }
+    }
+
+    /// Makes the call even if a signal has arrived.
+    pub(super) fn uninterruptibly(self) -> Self {
+        Self { pace: Pace::Uninterruptible, ..self }
     }
 
     pub(super) fn make(mut self, parameters: &[Parameter], buffer: &mut Buffer) -> Result<usize> {
@@ -311,6 +319,7 @@ impl<'a> Invocation<'a> {
         // The kernel would go on to the next message after one that has been shortened here.
         if let Flow::Write { is_nonblocking } = flow
             && self.message.is_none()
+            && !matches!(self.pace, Pace::Uninterruptible)
         {
             let write = Write { file: self.original.arguments[0], bytes: room };
             (self.pace, room) = Pace::choose(write, is_nonblocking);

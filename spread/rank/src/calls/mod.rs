@@ -4,6 +4,7 @@
 //! after the call has had its effect. It therefore gets private copies of all buffers. The tables say where
 //! those are, and a call that they do not describe is not made.
 
+mod bulk;
 mod commands;
 mod copies;
 mod ioctl;
@@ -15,6 +16,7 @@ mod table;
 
 use std::path::Path;
 
+pub(crate) use bulk::Bulk;
 pub(crate) use copies::Copies;
 use copies::Invocation;
 pub(crate) use mirror::Buffer;
@@ -30,13 +32,13 @@ pub(crate) fn pass_on(call: Call, executable: &Path) -> Result<usize> {
     make(call, executable, &mut Buffer::default())
 }
 
-/// Recognizes read(2), write(2) and their relatives.
+/// Recognizes read(2), write(2), send(2) and their relatives.
 pub(crate) fn is_transfer(call: &Call) -> bool {
     const READS: [i64; 5] =
         [libc::SYS_read, libc::SYS_pread64, libc::SYS_readv, libc::SYS_preadv, libc::SYS_preadv2];
     const WRITES: [i64; 5] =
         [libc::SYS_write, libc::SYS_pwrite64, libc::SYS_writev, libc::SYS_pwritev, libc::SYS_pwritev2];
-    READS.contains(&call.number) || WRITES.contains(&call.number)
+    READS.contains(&call.number) || WRITES.contains(&call.number) || call.number == libc::SYS_sendto
 }
 
 /// Makes one of those calls. They are frequent and their data is large, so they reuse a buffer.

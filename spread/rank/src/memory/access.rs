@@ -9,6 +9,7 @@ use rustix::io::{Errno, Result};
 use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
+use super::paging::{Epoch, Fault};
 use super::{BUFFER_BYTES_MAX, Stage, image, inputs};
 use crate::cpu::Call;
 
@@ -27,13 +28,58 @@ global_asm!(
     "scifs_exchange_fault: mov rax, -1; ret",
 );
 
+/// What an access returns. After a fault, the signal handler has set the second register.
+#[repr(C)]
+struct Outcome {
+    value: i64,
+    miss: Miss,
+}
+
+/// The address and the processor's error code of a missing page, in one word. It is zero after other faults.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+pub(crate) struct Miss(pub(crate) usize);
+
+impl Miss {
+    pub(crate) const NONE: Self = Self(0);
+
+    pub(crate) fn new(address: usize, code: usize) -> Self {
+        Self(address - address % PAGE_BYTES + code % PAGE_BYTES)
+    }
+}
+
+/// The state of the memory when an access begins.
+#[derive(Clone, Copy)]
+pub(crate) struct Circumstances {
+    stage: Stage,
+    epoch: Epoch,
+}
+
+impl Circumstances {
+    pub(crate) fn current() -> Self {
+        Self { stage: Stage::current(), epoch: Epoch::current() }
+    }
+
+    /// Takes a fault at an address. Returns true if that was not the program's fault, once the access can be
+    /// repeated.
+    pub(crate) fn excuse(self, address: usize, miss: Miss) -> bool {
+        if miss.0 != 0 {
+            self.stage.check_page(miss.0);
+            if self.epoch.resolve(Fault::new(miss.0 - miss.0 % PAGE_BYTES, miss.0 % PAGE_BYTES)) {
+                return true;
+            }
+        }
+        self.stage.await_interfering_move(address)
+    }
+}
+
 unsafe extern "C" {
     /// Returns the number of bytes that it could not copy.
-    fn scifs_copy(to: usize, from: usize, unused: usize, bytes: usize) -> usize;
+    fn scifs_copy(to: usize, from: usize, unused: usize, bytes: usize) -> Outcome;
     fn scifs_copy_access();
     fn scifs_copy_end();
     /// Returns the value that it has found, or -1 after a fault.
-    fn scifs_exchange(address: usize, old: u32, new: u32) -> i64;
+    fn scifs_exchange(address: usize, old: u32, new: u32) -> Outcome;
     fn scifs_exchange_access();
     fn scifs_exchange_fault();
 }
@@ -45,14 +91,22 @@ unsafe extern "C" {
 unsafe fn copy(from: usize, to: usize, bytes: usize) -> usize {
     let mut copied = 0;
     loop {
-        let stage = Stage::current();
+        let before = Circumstances::current();
         // SAFETY: the caller has checked the target, and a fault ends the copy.
-        copied = bytes - unsafe { scifs_copy(to + copied, from + copied, 0, bytes - copied) };
-        let is_interrupted = |start: usize| stage.await_interfering_move(start + copied);
-        if copied == bytes || !(is_interrupted(from) || is_interrupted(to)) {
+        let Outcome { value: left, miss } =
+            unsafe { scifs_copy(to + copied, from + copied, 0, bytes - copied) };
+        copied = bytes - left as usize;
+        if copied == bytes || !(before.excuse(from + copied, miss) || before.excuse(to + copied, Miss::NONE))
+        {
             return copied;
         }
     }
+}
+
+/// Reads up to the first page that faults, for the pager itself. Returns the number of bytes read.
+pub(super) fn read_present(address: usize, bytes: &mut [u8]) -> usize {
+    // SAFETY: the slice is writable, and a fault ends the copy.
+    bytes.len() - unsafe { scifs_copy(bytes.as_mut_ptr() as usize, address, 0, bytes.len()) }.value as usize
 }
 
 /// Reads up to the first inaccessible byte, and returns the number of bytes read.
@@ -171,11 +225,12 @@ pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -
 pub(crate) fn exchange_here(address: usize, old: u32, new: u32) -> Result<u32> {
     assert!(address < HOME_GATE, "the word is the program's");
     loop {
-        let stage = Stage::current();
+        let before = Circumstances::current();
         // SAFETY: no memory of this process lies below the gate, and a fault ends the function.
-        match u32::try_from(unsafe { scifs_exchange(address, old, new) }) {
+        let Outcome { value, miss } = unsafe { scifs_exchange(address, old, new) };
+        match u32::try_from(value) {
             Ok(found) => return Ok(found),
-            Err(_) if stage.await_interfering_move(address) => {}
+            Err(_) if before.excuse(address, miss) => {}
             Err(_) => return Err(Errno::FAULT),
         }
     }

@@ -1,8 +1,8 @@
-//! The file on the cluster that holds a process's shared memory.
+//! A file on the cluster that holds a process's shared memory, or what it has paged out.
 
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
@@ -125,6 +125,12 @@ impl ClusterFile {
             Ok(_) | Err(Errno::NXIO) => Ok(None),
             Err(errno) => Err(errno),
         }
+    }
+}
+
+impl AsFd for ClusterFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 }
 

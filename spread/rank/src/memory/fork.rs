@@ -6,7 +6,7 @@ use rustix::io::{Errno, Result};
 use rustix::mm::{self, Advice, MapFlags, MremapFlags, ProtFlags};
 
 use super::file::ClusterFile;
-use super::{EXTENT_BYTES, Part, Shared, Stage, is_on_cluster};
+use super::{EXTENT_BYTES, Part, Shared, Stage, budget, is_on_cluster};
 use crate::report::OrFail;
 
 impl Shared {
@@ -21,7 +21,7 @@ impl Shared {
         if parts.is_empty() {
             return Ok(Vec::new());
         }
-        let mut room = available_bytes().unwrap_or(usize::MAX);
+        let mut room = budget::room_of_host().max(0) as usize;
         self.with_file(|file| parts.iter().map(|part| Snapshot::take(file, part, &mut room)).collect())
     }
 
@@ -39,13 +39,6 @@ impl Shared {
             std::mem::forget(snapshot);
         }
     }
-}
-
-fn available_bytes() -> Option<usize> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let mut words = text.split_whitespace().skip_while(|word| *word != "MemAvailable:");
-    let kibibytes: usize = words.nth(1)?.parse().ok()?;
-    Some(kibibytes << 10)
 }
 
 #[derive(Debug)]

@@ -11,12 +11,14 @@
 #![allow(unsafe_code)]
 
 mod access;
+pub(crate) mod budget;
 mod file;
 mod footprint;
 mod fork;
 pub(crate) mod image;
 mod inputs;
 pub(crate) mod page_map;
+pub(crate) mod paging;
 
 use std::ops::Range;
 use std::os::fd::OwnedFd;
@@ -25,8 +27,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{OnceLock, RwLock};
 
 pub(crate) use access::{
-    claim_word, copy_some, end_of_mapping, exchange_here, read, read_bytes, read_optional, read_some,
-    read_text, read_texts, readable_bytes, recovery_from, update_word, writable_bytes, write, write_optional,
+    Circumstances, Miss, claim_word, copy_some, end_of_mapping, exchange_here, read, read_bytes,
+    read_optional, read_some, read_text, read_texts, readable_bytes, recovery_from, update_word,
+    writable_bytes, write, write_optional,
 };
 pub(crate) use file::{ClusterFile, FileError, may_have_file_of};
 pub(crate) use footprint::Footprint;
@@ -80,9 +83,22 @@ impl Stage {
         STAGE.store(self as u32, SeqCst);
     }
 
+    /// Takes a missing page in an access that began in this stage. Ends the job if the daemon has failed to
+    /// supply it. In an earlier stage, the page was a private one.
+    pub(crate) fn check_page(self, address: usize) {
+        if self.has_on_cluster(address) {
+            fail_unavailable();
+        }
+    }
+
+    fn has_on_cluster(self, address: usize) -> bool {
+        let needed = if HEADER.addresses.contains(&address) { Self::HeaderShared } else { Self::Shared };
+        is_shareable(address) && self >= needed
+    }
+
     /// Takes a fault in an access that began in this stage. If the move into the file may have caused it,
     /// this waits for the end of the move and returns true. The caller then repeats the access.
-    pub(crate) fn await_interfering_move(self, address: usize) -> bool {
+    fn await_interfering_move(self, address: usize) -> bool {
         if self == Self::Shared || Self::current() < Self::Moving || !is_shareable(address) {
             return false;
         }
@@ -268,6 +284,7 @@ impl Shared {
         }
         open(&contents);
         Stage::Shared.enter();
+        board().machine.is_memory_shared.store(true, SeqCst);
         cpu::wake_all(&STAGE);
         Ok(contents)
     }
@@ -321,10 +338,14 @@ pub(crate) fn is_shareable(address: usize) -> bool {
     SHARED.get().is_some_and(|shared| shared.offset_of(address).is_some())
 }
 
+/// Returns whether the page at an address can disappear at any time, so that the kernel must not be given it.
+pub(crate) fn may_be_absent(address: usize) -> bool {
+    is_shareable(address) || paging::has_outlier(&(address..address.saturating_add(1)))
+}
+
 /// Returns whether the daemon supplies the page at an address.
 pub(crate) fn is_on_cluster(address: usize) -> bool {
-    let needed = if HEADER.addresses.contains(&address) { Stage::HeaderShared } else { Stage::Shared };
-    is_shareable(address) && Stage::current() >= needed
+    Stage::current().has_on_cluster(address)
 }
 
 /// Returns whether a limit is below the size of the file, much of which the kernel counts as used.
@@ -367,6 +388,21 @@ fn protect_here(addresses: Range<usize>, protection: i32) -> Result<()> {
     let flags = MprotectFlags::from_bits_retain(protection as u32);
     // SAFETY: this process accesses the program's memory only through functions that survive a fault.
     unsafe { mm::mprotect(addresses.start as *mut _, addresses.len(), flags) }
+}
+
+pub(crate) fn overlap(first: &Range<usize>, second: &Range<usize>) -> Range<usize> {
+    first.start.max(second.start)..first.end.min(second.end)
+}
+
+fn aligned_around(address: usize, unit: usize) -> Range<usize> {
+    let start = address - address % unit;
+    start..start + unit
+}
+
+/// Splits a range at the multiples of a unit.
+fn aligned_pieces(range: Range<usize>, unit: usize) -> impl Iterator<Item = Range<usize>> {
+    let starts = (aligned_around(range.start, unit).start..range.end).step_by(unit);
+    starts.map(move |start| overlap(&(start..start + unit), &range))
 }
 
 /// Allocates pages that are about to be written. One call is cheaper than a fault for each.

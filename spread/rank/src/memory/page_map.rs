@@ -12,7 +12,7 @@ use scifs_spread_abi::PAGE_BYTES;
 use zerocopy::{FromBytes, IntoBytes};
 
 use crate::cpu::Call;
-use crate::report;
+use crate::report::Kept;
 
 const PAGEMAP_SCAN: usize = 0xc060_6610;
 const REGIONS_PER_SCAN: usize = 512;
@@ -46,16 +46,17 @@ impl Entry {
 }
 
 #[derive(Debug)]
-pub(crate) struct PageMap(File);
+pub(crate) struct PageMap(Kept);
 
 impl PageMap {
     pub(crate) fn open() -> io::Result<Self> {
-        Ok(Self(report::try_keep(&File::open("/proc/thread-self/pagemap")?)?.into()))
+        Ok(Self(Kept::new(&File::open("/proc/thread-self/pagemap")?)?))
     }
 
     pub(crate) fn entries(&self, range: &Range<usize>) -> io::Result<Vec<Entry>> {
         let mut entries = vec![Entry::UNUSED; range.len() / PAGE_BYTES];
         self.0
+            .file()
             .read_exact_at(entries.as_mut_bytes(), (range.start / PAGE_BYTES * size_of::<Entry>()) as u64)?;
         Ok(entries)
     }
@@ -120,12 +121,6 @@ impl PageMap {
             }
         }
         Ok(used)
-    }
-}
-
-impl Drop for PageMap {
-    fn drop(&mut self) {
-        report::forget(&self.0);
     }
 }
 

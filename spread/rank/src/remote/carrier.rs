@@ -14,7 +14,7 @@ use crate::cpu::{self, Context, Core, FAULTS, RESTART, Stop};
 use crate::foresight::{Foresight, Oracle};
 use crate::futex::{self, Operation, Place, Table, Wait};
 use crate::link::Sender;
-use crate::memory::{self, Footprint, Inputs};
+use crate::memory::{self, Footprint, Inputs, budget};
 use crate::report::OrFail;
 use crate::runners::{self, Runner};
 use crate::wire::{Arrival, Reason, Reply};
@@ -74,7 +74,7 @@ impl Carrier {
             host.runner.cpu.attach();
             host.runner.enlist(id);
             if let Setting::Private { tick } = setting {
-                host.runner.cpu.start_ticks(tick);
+                host.runner.cpu.start_ticks(tick.min(budget::TICK_NANOS));
             }
             let mut arrivals = 0;
             let mut cpu_nanos = 0;
@@ -96,7 +96,7 @@ impl Carrier {
                     inputs,
                     feedback,
                     peak_kibibytes: host.peak_kibibytes(),
-                    is_crowded: super::memory::IS_CROWDED.load(SeqCst),
+                    is_crowded: super::memory::IS_CROWDED.load(SeqCst) || host.is_short_of_memory(),
                     stay_nanos,
                     cpu_nanos: cpu_nanos - cpu_before,
                 };
@@ -128,8 +128,18 @@ impl Host {
     fn run_until_home_is_needed(&mut self, context: &mut Context, cpu: u32) -> Reason {
         let recall = Arc::clone(&self.recall);
         let is_recalled = || recall.load(SeqCst) != NOT_RECALLED;
+        let mut ticks_left = match self.setting {
+            Setting::Private { tick } => (tick / budget::TICK_NANOS).max(1),
+            Setting::Shared(_) => 1,
+        };
         cpu::take_tick();
-        while !is_recalled() && !cpu::take_tick() {
+        while !is_recalled() {
+            if cpu::take_tick() {
+                ticks_left -= 1;
+                if ticks_left == 0 || self.is_short_of_memory() {
+                    break;
+                }
+            }
             // Somebody has sent this process one of the signals that it cannot block.
             if let Some(signal) = cpu::take_caught() {
                 return Reason::Fault(signal);
@@ -145,6 +155,11 @@ impl Host {
             }
         }
         Reason::Stopped
+    }
+
+    /// A worker does not page, so its process has to return while the host still has room.
+    fn is_short_of_memory(&self) -> bool {
+        matches!(self.setting, Setting::Private { .. }) && budget::is_host_tight()
     }
 
     fn perform(&mut self, context: &mut Context, cpu: u32) -> Outcome {

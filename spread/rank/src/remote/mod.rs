@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use carrier::{Carrier, Departure, Setting};
 use memory::Memory;
-use scifs_spread_abi::{PAGE_BYTES, Settings};
+use scifs_spread_abi::{PAGE_BYTES, Settings, memory_file};
 use scifs_spread_policy::ThreadId;
 use serde_bytes::ByteBuf;
 
@@ -23,7 +23,7 @@ use crate::cpu::{self, Action};
 use crate::features::Processor;
 use crate::futex::Table;
 use crate::link::{Key, Link, Receiver, Route, Sender};
-use crate::memory::{self as program, ClusterFile, FileError};
+use crate::memory::{self as program, ClusterFile, FileError, budget};
 use crate::report::{self, OrFail};
 use crate::wire::{Activity, Description, Envelope, Hello, Measurement, Order, Reply, Welcome};
 use crate::{cpus, lock, runners, vdso};
@@ -72,7 +72,9 @@ pub(crate) fn serve(
     let processor = Processor::of_this_rank().clone();
     let machine = rustix::system::sysinfo();
     let memory_bytes = machine.totalram as usize * machine.mem_unit as usize;
-    let description = Description { node, cpus: cpus::contributed(settings), memory_bytes, processor };
+    let slack_bytes = budget::slack_of_host();
+    let description =
+        Description { node, cpus: cpus::contributed(settings), memory_bytes, slack_bytes, processor };
     link.sender.send(&Welcome::Ok(description))?;
     link.trust()?;
     let mut worker = Worker {
@@ -102,7 +104,7 @@ pub(crate) fn serve(
 
 /// Returns the ID of the node that provides the memory.
 fn map_shared_memory(settings: &Settings, suffix: &str, bytes: usize) -> Result<u32, FileError> {
-    let file = ClusterFile::open(settings.memory_file(suffix))?;
+    let file = ClusterFile::open(memory_file(&settings.job_file, suffix))?;
     let node = file.node()?;
     program::join(file, bytes);
     clocks::watch_arrivals(program::map_arrivals()?);

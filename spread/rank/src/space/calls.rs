@@ -15,7 +15,7 @@ use super::pages::{Original, Pages};
 use crate::cpu::Call;
 use crate::elf::Elf;
 use crate::memory::image::{self, FileSource};
-use crate::memory::{self, WRITABLE};
+use crate::memory::{self, WRITABLE, paging};
 use crate::{procfs, report};
 
 /// The kernel's `TASK_SIZE`.
@@ -61,10 +61,10 @@ impl Mapping {
         (!self.has(libc::MAP_ANONYMOUS)).then(|| FileSource::new(&self.path(), start, start, self.offset))
     }
 
-    fn make_real(&self) -> Result<usize> {
+    fn call(&self) -> Call {
         let Self { address, bytes, protection, flags, file, offset } = *self;
         let arguments = [address, bytes, protection as usize, flags as u32 as usize, file, offset];
-        Call::new(libc::SYS_mmap, &arguments).make()
+        Call::new(libc::SYS_mmap, &arguments)
     }
 
     /// Maps private memory that can later move into the shared file. It drops the flags that could not follow.
@@ -72,7 +72,7 @@ impl Mapping {
         let kept = self.flags & (libc::MAP_ANONYMOUS | libc::MAP_STACK);
         // A program may reserve more than this machine has, because the cluster may come to hold it.
         let flags = kept | libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
-        Self { address: range.start, bytes: range.len(), flags, ..*self }.make_real()?;
+        paging::change(Self { address: range.start, bytes: range.len(), flags, ..*self }.call())?;
         // A core dump would have to go through all that malloc has reserved.
         make_for(Call::new(libc::SYS_madvise, &[0, 0, libc::MADV_DONTDUMP as usize]), range)
     }
@@ -121,7 +121,8 @@ fn pages(address: usize, bytes: usize, overflow: Errno) -> Result<Range<usize>> 
 /// Makes a call for a part of the range that its first two arguments name.
 fn make_for(mut call: Call, part: &Range<usize>) -> Result<()> {
     call.arguments[..2].copy_from_slice(&[part.start, part.len()]);
-    call.make().map(drop)
+    let changes_pages = matches!(call.number, libc::SYS_munmap | libc::SYS_madvise) && !part.is_empty();
+    if changes_pages { paging::change(call) } else { call.make() }.map(drop)
 }
 
 /// Performs madvise(2) or msync(2) for memory that is not in the shared file.
@@ -152,13 +153,14 @@ fn refuse_mixing() -> Errno {
 
 impl Space {
     /// Returns whether a call may put other data in the place of some that threads are using. The kernel does
-    /// that in one step, but a copy takes many.
+    /// that in one step, but a copy takes many, and the pager cannot watch the target of mremap(2) at once.
     pub(crate) fn replaces_data(&self, call: Call) -> bool {
         let flags = call.arguments[3] as i32;
         match call.number {
+            libc::SYS_mremap if flags & libc::MREMAP_FIXED != 0 => true,
             _ if !self.is_shared() => false,
             libc::SYS_mmap => flags & (libc::MAP_FIXED | libc::MAP_ANONYMOUS) == libc::MAP_FIXED,
-            libc::SYS_mremap => flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) != 0,
+            libc::SYS_mremap => flags & libc::MREMAP_DONTUNMAP != 0,
             _ => false,
         }
     }
@@ -268,9 +270,13 @@ impl Space {
         self.map_real(mapping.at(room.start))
     }
 
-    fn map_real(&mut self, mapping: Mapping) -> Result<usize> {
+    fn map_real(&mut self, mut mapping: Mapping) -> Result<usize> {
+        if paging::is_pageable_mapping(mapping.flags) {
+            // As in the window, the pages may come to be on other nodes.
+            mapping.flags = mapping.flags & !libc::MAP_POPULATE | libc::MAP_NORESERVE;
+        }
         let replaced = mapping.address..mapping.address.saturating_add(mapping.bytes);
-        let start = change_real(&replaced, || mapping.make_real())?;
+        let start = change_real(&replaced, || paging::change(mapping.call()))?;
         self.layout.take(start..start + mapping.bytes);
         Ok(start)
     }
@@ -325,8 +331,12 @@ impl Space {
         if address == 0 && flags as i32 & libc::SHM_REMAP == 0 {
             address = self.layout.find_room(Area::Real, 0, bytes).ok_or(Errno::NOMEM)?.start;
         }
-        if area_of(&pages(address - address % PAGE_BYTES, bytes, Errno::INVAL)?) != Area::Real {
+        let range = pages(address - address % PAGE_BYTES, bytes, Errno::INVAL)?;
+        if area_of(&range) != Area::Real {
             return Err(Errno::INVAL);
+        }
+        if flags as i32 & libc::SHM_REMAP != 0 && address != 0 && paging::has_outlier(&range) {
+            self.unmap(range)?;
         }
         let start =
             change_real(&(0..ADDRESSES_END), || Call::new(call.number, &[segment, address, flags]).make())?;
@@ -424,7 +434,7 @@ impl Space {
         let advice = call.arguments[2] as i32;
         // The effects of newer advice, such as guard regions, would be lost when the memory is shared.
         let is_in_window = areas(range.clone()).iter().any(|(area, _)| *area == Area::Window);
-        if advice > libc::MADV_DONTNEED_LOCKED && is_in_window {
+        if advice > libc::MADV_DONTNEED_LOCKED && (is_in_window || paging::has_outlier(&range)) {
             return Err(Errno::INVAL);
         }
         self.for_mapped_parts(call, range, |pages, part| pages.advise(part, advice))
@@ -509,13 +519,17 @@ impl Space {
         let remap = |flags: i32, target: usize| {
             let call =
                 Call::new(libc::SYS_mremap, &[old.start, old.len(), wanted.len(), flags as usize, target]);
-            match image::current() {
-                Some(image) if area == Area::Window => {
-                    image
-                        .remap(old.clone(), wanted.len(), flags & libc::MREMAP_DONTUNMAP != 0, || call.make())
-                }
-                _ => change_real(&(0..ADDRESSES_END), || call.make()),
+            if area != Area::Window {
+                return change_real(&(0..ADDRESSES_END), || paging::change(call));
             }
+            if let Some(image) = image::current() {
+                let keeps_old = flags & libc::MREMAP_DONTUNMAP != 0;
+                return image.remap(old.clone(), wanted.len(), keeps_old, || paging::change(call));
+            }
+            // The system calls of other threads must not access the target before the pager watches it.
+            let _alone = (!self.layout.is_free(&(target..target + wanted.len())) && target != 0)
+                .then(image::hold_exclusively);
+            paging::change(call)
         };
         if !old.is_empty() && area_of(&old) != area {
             return Err(Errno::FAULT);

@@ -11,7 +11,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use scifs_spread_abi::PAGE_BYTES;
 
 use crate::cpu::Call;
-use crate::memory::{self, EXTENT_BYTES, PROGRAM_END};
+use crate::memory::{self, EXTENT_BYTES, PROGRAM_END, overlap};
 use crate::report::OrFail;
 
 /// Where real mappings go unless the program chooses. The addresses of SciFS files end where these begin.
@@ -53,10 +53,6 @@ pub(super) fn area_of(range: &Range<usize>) -> Area {
         [(area, _)] => area,
         _ => Area::Reserved,
     }
-}
-
-pub(super) fn overlap(first: &Range<usize>, second: &Range<usize>) -> Range<usize> {
-    first.start.max(second.start)..first.end.min(second.end)
 }
 
 #[derive(Debug)]

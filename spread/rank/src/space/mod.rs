@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use calls::Mapping;
 use executable::WritableExecutable;
-use layout::{Area, Layout, areas, overlap};
+use layout::{Area, Layout, areas};
 use openmp::Replacement;
 use pages::Pages;
 use rangemap::{RangeMap, RangeSet};
@@ -26,8 +26,8 @@ use rustix::process::{Resource, getrlimit};
 use scifs_spread_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
-use crate::memory;
 use crate::memory::image::{self, Lineage};
+use crate::memory::{self, overlap};
 use crate::procfs::Region;
 
 /// The gap below the main thread's stack, as in the kernel.

@@ -9,9 +9,8 @@ use rangemap::{RangeMap, RangeSet};
 use rustix::io::{Errno, Result};
 use scifs_spread_abi::PAGE_BYTES;
 
-use super::layout::overlap;
 use crate::cpu::Call;
-use crate::memory::{self, WRITABLE};
+use crate::memory::{self, WRITABLE, overlap};
 use crate::procfs::KernelMapping;
 use crate::report::OrFail;
 

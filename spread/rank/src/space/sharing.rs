@@ -11,7 +11,7 @@ use super::Space;
 use super::layout::{Area, areas};
 use super::pages::{Original, Pages};
 use crate::memory::page_map::PageMap;
-use crate::memory::{self, EXTENT_BYTES, FileError};
+use crate::memory::{self, EXTENT_BYTES, FileError, paging};
 use crate::procfs::{self, KernelMapping};
 use crate::report::OrFail;
 
@@ -44,7 +44,7 @@ impl Space {
         let mappings = procfs::mappings_with_flags()?;
         let page_map = PageMap::open()?;
 
-        let empty = || {
+        let take_mappings = || {
             let mut pages = Pages::default();
             for range in self.layout.ever_used() {
                 for part in shareable_parts(range) {
@@ -59,6 +59,8 @@ impl Space {
             }
             pages
         };
+        let empty =
+            || paging::hand_over_window(take_mappings, |source, target| _ = shared.store(source, target));
         self.pages = Some(shared.share_program(empty, Pages::apply_protections).map_err(io::Error::from)?);
         Ok(())
     }
@@ -70,6 +72,7 @@ impl Space {
         for range in withheld.into_iter().chain(self.layout.unused(&memory::shared().window())) {
             self.unmap(range).or_fail("give a child its memory");
         }
+        paging::watch_window();
     }
 }
 

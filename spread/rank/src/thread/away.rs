@@ -12,7 +12,7 @@ use super::dispatch::CALLS_WITHOUT_HOME;
 use crate::cpu::{self, Call, RESTART, Signal, Stop};
 use crate::foresight::Foresight;
 use crate::memory::image::{self, Image};
-use crate::memory::{self, Inputs};
+use crate::memory::{self, Circumstances, Inputs};
 use crate::wire::Reason;
 use crate::{curfew, job, lock, procfs, report, samples};
 
@@ -85,7 +85,7 @@ impl Thread {
     }
 
     /// Returns whether no other thread has the same descriptors.
-    fn is_alone(&self) -> bool {
+    pub(super) fn is_alone(&self) -> bool {
         self.seat.is_none() || self.process.seats.count() == 1
     }
 
@@ -164,10 +164,14 @@ impl Thread {
         memory::write(STEP_PAGE, [&code[..length], &[HALT]].concat().as_bytes()).ok()?;
 
         self.context.registers.rip = STEP_PAGE;
+        let before = Circumstances::current();
         let stop = self.runner.cpu.run(&mut self.context, self.signals.mask, || false);
+        let miss = |signal: &Signal| signal.miss(&self.context.registers);
+        let is_excused = matches!(stop, Stop::Fault(signal) if before.excuse(signal.address, miss(&signal)));
         let is_done = self.context.registers.rip == STEP_PAGE + length;
         self.context.registers.rip = if is_done { start + length } else { start };
         match stop {
+            _ if is_excused => Some(Reason::Stopped),
             Stop::Fault(mut signal) if !is_done && signal.address == STEP_PAGE => {
                 signal.address = start;
                 Some(Reason::Fault(signal))

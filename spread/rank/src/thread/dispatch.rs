@@ -13,8 +13,10 @@ use scifs_spread_abi::{PAGE_BYTES, call};
 
 use super::Thread;
 use super::pause::Pause;
+use crate::calls::Bulk;
 use crate::cpu::{self, Call, RESTART};
 use crate::link::Key;
+use crate::memory::paging;
 use crate::space::Space;
 use crate::{calls, clocks, cpus, lock, memory, procfs, report};
 
@@ -26,6 +28,16 @@ const ARCH_GET_FS: i32 = 0x1003;
 pub(super) const CALLS_WITHOUT_HOME: [i64; 7] =
     [SYS_futex, SYS_sched_yield, SYS_getcpu, SYS_nanosleep, SYS_clock_nanosleep, call::MEET, call::STOP];
 
+/// Returns whether a call depends on which numbers of descriptors are free. Programs rely on that for no others.
+fn numbers_descriptors(call: &Call) -> bool {
+    match call.number {
+        SYS_open | SYS_openat | SYS_openat2 | SYS_creat | SYS_pipe | SYS_pipe2 | SYS_socket => true,
+        SYS_dup | SYS_dup2 | SYS_dup3 | SYS_close | SYS_close_range => true,
+        SYS_fcntl => matches!(call.arguments[1] as i32, F_DUPFD | F_DUPFD_CLOEXEC),
+        _ => false,
+    }
+}
+
 impl Thread {
     pub(super) fn perform(&mut self, request: Call) -> Result<usize> {
         if let Some(seat) = self.seat.as_ref().filter(|_| !CALLS_WITHOUT_HOME.contains(&request.number)) {
@@ -34,8 +46,13 @@ impl Thread {
         cpu::take_tick();
         let temporary_mask = calls::temporary_mask(&request);
         let mask = temporary_mask.unwrap_or(self.signals.mask);
-        let result =
-            if self.signals.withheld() & !mask == 0 { self.dispatch(request) } else { Err(Errno::INTR) };
+        let result = if self.signals.withheld() & !mask != 0 {
+            Err(Errno::INTR)
+        } else if self.seat.is_some() && numbers_descriptors(&request) {
+            paging::number_descriptors(|| self.dispatch(request))
+        } else {
+            self.dispatch(request)
+        };
         if result != Err(Errno::INTR) {
             return result;
         }
@@ -58,11 +75,11 @@ impl Thread {
             call::CLOCK => Ok(clocks::read_for_program(first as i64) as usize),
             SYS_futex => self.futex(request),
             SYS_sched_yield => request.make(),
-            _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),
+            _ if calls::is_transfer(&request) => self.transfer(request),
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
             | SYS_shmat => self.change_space(request, |space| space.perform(request)),
-            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::is_shareable(first) => request.make(),
+            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::may_be_absent(first) => request.make(),
             SYS_mlock | SYS_mlock2 | SYS_mlockall => {
                 report::warn("mlock has no effect: pages can still move to other nodes and their disks");
                 Ok(0)
@@ -111,7 +128,7 @@ impl Thread {
             SYS_fork => self.clone([SIGCHLD as usize, 0, 0, 0, 0, 0]),
             SYS_vfork => self.clone([(CLONE_VM | CLONE_VFORK | SIGCHLD) as usize, 0, 0, 0, 0, 0]),
             // The link to a worker must neither lead out of a namespace, nor be missing from a thread's descriptors.
-            SYS_unshare | SYS_setns => self.confine().and_then(|()| pass_on()).inspect_err(|errno| {
+            SYS_unshare | SYS_setns => self.change_namespaces(request).inspect_err(|errno| {
                 if *errno == Errno::INVAL && self.peers().is_some() {
                     report::warn(
                         "unshare or setns has failed; some namespaces need a process with a single thread, \
@@ -167,7 +184,8 @@ impl Thread {
             }
             SYS_close_range => {
                 if third as u32 & CLOSE_RANGE_UNSHARE != 0 {
-                    self.confine()?;
+                    self.prepare_own_descriptors()?;
+                    return self.without_reclaimer(|| calls::close_range(first as u32, second as u32, third));
                 }
                 calls::close_range(first as u32, second as u32, third)
             }
@@ -209,6 +227,13 @@ impl Thread {
         }
     }
 
+    fn transfer(&mut self, request: Call) -> Result<usize> {
+        let Some(bulk) = Bulk::of(request) else { return calls::transfer(request, &mut self.buffer) };
+        let _pin =
+            (self.seat.is_some() && bulk.wants_memory_in_place()).then(|| self.process.moves.reside().pin());
+        bulk.perform(&mut self.buffer)
+    }
+
     fn change_space<T>(&self, request: Call, change: impl FnOnce(&mut Space) -> T) -> T {
         let mut space = lock(&self.process.space);
         let needs_pause = space.replaces_data(request) && self.seat.is_some();
@@ -218,6 +243,25 @@ impl Thread {
             peers.send_protections(&mut space);
         }
         result
+    }
+
+    fn change_namespaces(&self, request: Call) -> Result<usize> {
+        if request.number == SYS_unshare && request.arguments[0] as i32 & CLONE_FILES != 0 {
+            self.prepare_own_descriptors()?;
+        }
+        self.confine()?;
+        self.without_reclaimer(|| calls::pass_on(request, &self.process.executable.link))
+    }
+
+    /// Prepares for a thread that stops sharing its descriptors.
+    fn prepare_own_descriptors(&self) -> Result<()> {
+        self.confine()?;
+        if self.is_alone() { Ok(()) } else { paging::forbid() }
+    }
+
+    /// The thread that an action must not leave behind is not a part of the child of a vfork.
+    fn without_reclaimer<T>(&self, action: impl FnOnce() -> T) -> T {
+        if self.seat.is_some() { paging::without_reclaimer(action) } else { action() }
     }
 
     fn change_limit(&self, request: Call) -> Result<usize> {
@@ -284,7 +328,7 @@ impl Thread {
         let before = privileges()?;
         // The file may be out of reach afterwards.
         let key = Key::read(&self.process.settings.job_file).ok();
-        let result = calls::pass_on(request, &self.process.executable.link)?;
+        let result = self.without_reclaimer(|| calls::pass_on(request, &self.process.executable.link))?;
         let is_confined = matches!(request.number, SYS_chroot | SYS_pivot_root);
         if is_confined || privileges()? != before {
             // A signal that has arrived waits for the end of the call.

@@ -26,6 +26,7 @@ impl Thread {
         let environment = memory::read_texts(environment)?;
         if self.seat.is_some() {
             self.process.moves.release();
+            memory::budget::close_account();
         }
         let Some(file) = self.open_for_runtime(path)? else {
             return self.replace_process(path, &arguments, &environment);
@@ -62,7 +63,7 @@ impl Thread {
     fn open_for_runtime(&self, program: &Path) -> Result<Option<OwnedFd>> {
         let process = self.process;
         let is_child = self.is_child();
-        if process.is_retired() || (is_child && process.settings.size == 1) {
+        if process.is_retired() {
             return Ok(None);
         }
         let stays = |reason: &dyn std::fmt::Display| {

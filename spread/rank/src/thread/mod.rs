@@ -17,7 +17,8 @@ use scifs_spread_abi::PAGE_BYTES;
 use crate::calls::{Buffer, Copies};
 use crate::cpu::{self, Call, Context, Signal, Stop};
 use crate::foresight::{Foresight, Scout};
-use crate::memory::{Inputs, Stage, image};
+use crate::memory::paging::{self, Pin};
+use crate::memory::{Circumstances, Inputs, Stage, budget, image};
 use crate::peer::Peer;
 use crate::peers::Peers;
 use crate::placement::Seat;
@@ -42,6 +43,8 @@ pub(crate) struct Thread {
     place: usize,
     /// The word that is cleared when it exits; see set_tid_address(2).
     tid_address: usize,
+    /// The kernel reads the list of its robust mutexes when the process is killed.
+    robust_pin: Option<Pin>,
     /// How many of its calls in a row a signal has made start over.
     restarts: u32,
     scout: Scout,
@@ -60,6 +63,7 @@ impl Thread {
             signals,
             place: 0,
             tid_address: 0,
+            robust_pin: None,
             restarts: 0,
             scout: Scout::default(),
             buffer: Buffer::default(),
@@ -91,9 +95,7 @@ impl Thread {
     fn take_seat(&mut self, rank: usize) {
         self.runner.enlist(self.id());
         self.seat = Some(self.process.seats.add(self.runner.cpu.core(), rank));
-        if let Some(nanos) = self.process.moves.tick(false) {
-            self.runner.cpu.start_ticks(nanos);
-        }
+        self.runner.cpu.start_ticks(self.process.moves.interval(false).min(budget::TICK_NANOS));
     }
 
     fn id(&self) -> i32 {
@@ -137,8 +139,11 @@ impl Thread {
                 self.deliver(signal);
             }
             cpu::acknowledge_curfew();
-            if self.seat.is_some() && self.reconsider_place().is_err() {
-                continue;
+            if self.seat.is_some() {
+                paging::review();
+                if self.reconsider_place().is_err() {
+                    continue;
+                }
             }
             // The inputs of the last call may have changed since.
             Inputs::default().install();
@@ -183,8 +188,8 @@ impl Thread {
         let peers = self.peers().filter(|peers| !peers.is_closing());
         let destination = || seat.as_ref().filter(|_| peers.is_some()).map_or(0, |seat| seat.destination());
         let rank = destination();
-        let stage = Stage::current();
-        if rank != 0 && stage != Stage::Shared {
+        let before = Circumstances::current();
+        if rank != 0 && Stage::current() != Stage::Shared {
             // A signal that has arrived is delivered first.
             if cpu::block_signals().is_ok() {
                 self.process.share_memory();
@@ -199,7 +204,8 @@ impl Thread {
                 Stop::Prevented | Stop::Interrupted | Stop::Tick => Reason::Stopped,
                 Stop::Call => Reason::Call,
                 Stop::Fault(signal)
-                    if signal.is_page_fault() && stage.await_interfering_move(signal.address) =>
+                    if signal.is_page_fault()
+                        && before.excuse(signal.address, signal.miss(&self.context.registers)) =>
                 {
                     Reason::Stopped
                 }

@@ -13,7 +13,7 @@ use rustix::io::{Errno, Result};
 use super::Thread;
 use super::pause::Pause;
 use crate::cpu::RESTART;
-use crate::memory::image;
+use crate::memory::{image, paging};
 use crate::report::{self, OrFail};
 use crate::robust::RobustList;
 use crate::runners::{self, Runner};
@@ -127,7 +127,7 @@ impl Thread {
             // SAFETY: the child has its own stack, and takes this thread's place in every other respect.
             check(unsafe { libc::clone(run, top.cast(), flags, (&raw mut self).cast(), &raw mut pidfd) })
         };
-        let id = cpu::idly(|| cpu::with_signals_blocked(clone))?;
+        let id = paging::serve_vfork(|| cpu::idly(|| cpu::with_signals_blocked(clone)))?;
         if peer::is_link_abandoned() {
             report::fail("the child of a vfork was killed on another rank, and its parent cannot continue");
         }
@@ -157,6 +157,7 @@ impl Thread {
             return self.come_home().and(Err(RESTART));
         };
         let lineage = space.lineage.bequeath();
+        let pager = paging::Fork::prepare()?;
         let id = self.fork_with_locks()?;
         if id == 0 {
             if let Some(image) = &child_image {
@@ -165,7 +166,8 @@ impl Thread {
             let of_image =
                 child_image.iter().flat_map(|image| [image.peer.socket(), image.pass.descriptor()]);
             let kept = self.process.job_descriptors().chain([self.process.executable.file.as_raw_fd()]);
-            report::leave_job(&Vec::from_iter(kept.chain(of_image)));
+            report::leave_job(&Vec::from_iter(kept.chain(of_image).chain(pager.descriptors())));
+            pager.become_child();
             image::USES_RECORD_LOCKS.store(false, SeqCst);
             // The parent's image refers to the link that has just been closed.
             std::mem::forget(std::mem::replace(&mut *current, child_image.map(Arc::new)));
@@ -173,6 +175,7 @@ impl Thread {
             runners::registry().clear();
             memory::shared().replace_by(snapshots);
             memory::board().is_spread.store(false, SeqCst);
+            memory::board().machine.is_memory_shared.store(false, SeqCst);
             job::table().own_usage().clear();
         }
         Ok(id)

@@ -5,6 +5,7 @@ use rustix::io::{Errno, Result};
 use super::Thread;
 use crate::cpu::{self, Call, RESTART};
 use crate::futex::{self, Operation, Place, Wait, Wake};
+use crate::memory::paging::Pin;
 use crate::memory::{self, Stage, image};
 use crate::report::OrFail;
 use crate::robust::RobustList;
@@ -156,7 +157,7 @@ impl Thread {
             }
         } else {
             // Like the kernel, this ignores an invalid address.
-            let _ = Call::new(libc::SYS_futex, &[word, libc::FUTEX_WAKE as usize, 1]).make();
+            let _ = futex::wake_in_kernel(word);
         }
     }
 
@@ -171,6 +172,11 @@ impl Thread {
         self.context.robust_list = RobustList(call.arguments[0]);
         if let Some(seat) = &self.seat {
             seat.set_robust_list(self.context.robust_list);
+            self.robust_pin = Some(Pin::new(call.arguments[0], false));
+            if image::current().is_none() {
+                // The kernel too ignores a list that it cannot read.
+                let _ = memory::read::<usize>(call.arguments[0]);
+            }
         }
         Ok(0)
     }

@@ -99,6 +99,18 @@ impl Hosts {
         run(self.as_user(host).args(["scifs", "/tmp/dsm", "-o", &options])).unwrap();
     }
 
+    /// Mounts a third node on the second host, and returns the PID of its daemon.
+    pub(super) fn mount_further_node(&self, mountpoint: &str, options: &str) -> u32 {
+        let options = format!(
+            "name=further,listen=10.77.0.2:7001,join=10.77.0.1:7000,secret=/mnt/secret,failure_timeout_ms=10000,\
+             {options}"
+        );
+        run(self.as_user(1).args(["mkdir", mountpoint])).unwrap();
+        run(self.as_user(1).args(["scifs", mountpoint, "-o", &options])).unwrap();
+        let status = run(self.as_user(1).args(["scifs", "status", "--json", mountpoint])).unwrap();
+        serde_json::from_str::<serde_json::Value>(&status).unwrap()["pid"].as_u64().unwrap() as u32
+    }
+
     fn as_user(&self, host: usize) -> Command {
         command(&format!("{} {} {host} {ENVIRONMENT}", self.on, self.login))
     }

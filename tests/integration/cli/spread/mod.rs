@@ -2,6 +2,7 @@
 
 mod fixture;
 mod hosts;
+mod paging;
 mod private;
 mod processes;
 mod threads;

@@ -50,6 +50,7 @@ const USES: &[(&[&str], &[Part])] = &[
     (&["verbs/mounts", "verbs/data", "old-kernel"], &[GUEST, TEST_CRATE, HUGE_FOLIOS]),
     (&["verbs/apps"], &[GUEST, BENCH, JAVA, JOB]),
     (&["verbs/hosts"], &[GUEST, HOSTS]),
+    (&["verbs/paging"], &[GUEST, SPREAD]),
     (&["nbd"], &[GUEST, NBD]),
     (&["spread"], &[SPREAD, INTEGRATION, HOSTS, BENCH, EXAMPLES]),
     (&["jvm"], &[JAVA, INTEGRATION, EXAMPLES]),

@@ -25,7 +25,7 @@ pub(crate) use sources::{FileSource, Lineage};
 pub(crate) use transfer::DepartError;
 
 use super::page_map::PageMap;
-use super::{access, inputs, is_shareable};
+use super::{access, inputs, is_shareable, overlap};
 use crate::curfew::Pass;
 use crate::link::Key;
 use crate::lock;
@@ -110,10 +110,6 @@ impl Map {
         }
         next - address
     }
-}
-
-fn overlap(first: &Range<usize>, second: &Range<usize>) -> Range<usize> {
-    first.start.max(second.start)..first.end.min(second.end)
 }
 
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use scifs_spread_abi::PAGE_BYTES;
 
 use crate::link::Key;
-use crate::memory::Footprint;
+use crate::memory::{Footprint, paging};
 use crate::wire::{Digest, SourceId};
 
 /// A file, and where a mapping has it.
@@ -70,8 +70,10 @@ impl Lineage {
 
     /// Estimates the memory that this process has not inherited.
     pub(crate) fn own_bytes() -> usize {
-        let Footprint { faults, peak_pages, .. } = Footprint::of_this_process();
-        faults.min(peak_pages) * PAGE_BYTES
+        paging::own_bytes().unwrap_or_else(|| {
+            let Footprint { faults, peak_pages, .. } = Footprint::of_this_process();
+            faults.min(peak_pages) * PAGE_BYTES
+        })
     }
 }
 

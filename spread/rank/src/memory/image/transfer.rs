@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Mutex;
 
+use rangemap::RangeSet;
 use scifs_spread_abi::{Machine, PAGE_BYTES};
 use serde_bytes::ByteBuf;
 
@@ -15,7 +16,7 @@ use crate::curfew::Pass;
 use crate::link::{Key, Route};
 use crate::lock;
 use crate::memory::page_map::{Entry, PageMap};
-use crate::memory::{self, access};
+use crate::memory::{self, access, aligned_around, aligned_pieces, paging};
 use crate::peer::{AttachError, Peer};
 use crate::procfs::{self, KernelMapping};
 use crate::report::OrFail;
@@ -33,6 +34,8 @@ pub(crate) enum DepartError {
     Examine(#[from] io::Error),
     #[error(transparent)]
     Attach(#[from] AttachError),
+    #[error("rank {0} has too little free memory")]
+    Room(usize),
     #[error("rank {rank} cannot map its memory: {problem}")]
     Refused { rank: usize, problem: String },
 }
@@ -85,8 +88,15 @@ impl Survey {
         if mapping.wants_huge_pages {
             self.huge.push(part.clone());
         }
+        // Units may be evicted at any time, so the kernel's list alone would miss some.
+        let paging::Contents { resident, far } = paging::contents_of(&part);
+        for range in far {
+            for piece in aligned_pieces(range, CHUNK_BYTES_MIN) {
+                self.map.absent.insert(overlap(&aligned_around(piece.start, CHUNK_BYTES_MIN), &part));
+            }
+        }
         let mut pieces = Vec::new();
-        for run in page_map.used(&part)? {
+        for run in RangeSet::from_iter(page_map.used(&part)?.into_iter().chain(resident)) {
             let entries = page_map.entries(&run)?;
             for piece in aligned_pieces(run.clone(), CHUNK_BYTES_MIN) {
                 let entries = &entries[(piece.start - run.start) / PAGE_BYTES..][..piece.len() / PAGE_BYTES];
@@ -99,17 +109,6 @@ impl Survey {
         self.own.extend(pieces.into_iter().filter(|piece| !self.map.absent.contains(&piece.start)));
         Ok(())
     }
-}
-
-fn aligned_around(address: usize, unit: usize) -> Range<usize> {
-    let start = address - address % unit;
-    start..start + unit
-}
-
-/// Splits a range at the multiples of a unit.
-fn aligned_pieces(range: Range<usize>, unit: usize) -> impl Iterator<Item = Range<usize>> {
-    let starts = (aligned_around(range.start, unit).start..range.end).step_by(unit);
-    starts.map(move |start| overlap(&(start..start + unit), &range))
 }
 
 /// Performs an action while some pages of one region allow an access. The program does not run on rank 0.
@@ -133,7 +132,10 @@ fn read_pages(range: &Range<usize>, region: Region) -> Vec<u8> {
 
 fn release(range: &Range<usize>) {
     // If this fails, as it does for locked pages, rank 0 merely keeps an outdated copy.
-    let _ = Call::new(libc::SYS_madvise, &[range.start, range.len(), libc::MADV_DONTNEED as usize]).make();
+    let _ = paging::change(Call::new(
+        libc::SYS_madvise,
+        &[range.start, range.len(), libc::MADV_DONTNEED as usize],
+    ));
 }
 
 impl Image {
@@ -253,6 +255,7 @@ impl Image {
             if runs.is_empty() {
                 break;
             }
+            paging::review_now();
             for (address, bytes) in runs {
                 let range = address..address + bytes.len();
                 let region = *map.regions.get(&address).expect("the pages are mapped");

@@ -1,0 +1,511 @@
+//! How much private memory the job's processes may still take on this host.
+//!
+//! Two limits apply. The kernel kills for the first, which is that of the machine or a control group, and counts
+//! everything on the host. The second is the node's `memory=` if the user has set it, and counts the *accounts* of
+//! the job's processes. A *reading* of both gives the *room*, from which watched processes deduct until the next.
+//!
+//! A thread that is not watched stops after each tick of CPU time, and can fill only so much memory until then.
+//! The budget is *tight* once the room no longer covers that.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize};
+
+use rustix::io::Errno;
+use rustix::process::Pid;
+use rustix::thread::futex;
+use scifs_spread_abi::{GaugeDescriptors, GroupDescriptors, PAGE_BYTES};
+use scios_machine::{Gauge, Group};
+use serde::Serialize;
+
+use super::Footprint;
+use crate::clocks::{self, SECOND, seconds};
+use crate::report::{self, Kept};
+use crate::{cpus, job};
+
+/// A thread stops after this much CPU time.
+pub(crate) const TICK_NANOS: i64 = SECOND / 50;
+/// The bytes that a CPU can fill in a nanosecond with huge pages, and that all CPUs of a machine can together.
+const FILL_RATE_OF_CPU: i64 = 10;
+const FILL_RATE_MAX: i64 = 100;
+/// What a process fills in a tick with small pages. Each needs a tick of its own to see that the budget is tight.
+const PROCESS_MARGIN_BYTES: i64 = 64 << 20;
+/// Readings are no more frequent than this, and those of a budget that is tight no rarer.
+const READING_NANOS_MIN: i64 = SECOND / 200;
+const READING_NANOS_MAX: i64 = SECOND;
+
+/// Further processes count only towards the limit of the kernel.
+const ACCOUNTS_MAX: usize = 4096;
+/// A smaller process has no account.
+const ACCOUNT_BYTES_MIN: usize = 8 << 20;
+const NO_ACCOUNT: usize = usize::MAX;
+/// A process asks the others for room whenever it has evicted about this much.
+pub(crate) const REQUEST_BYTES: usize = 2 << 20;
+/// After so many bytes of unknown effect, a reading settles that.
+const SUSPECTED_BYTES_MAX: usize = 4 << 20;
+
+/// A process is thrashing if it waits for this part of such a time.
+const THRASHING_SHARE: f64 = 0.9;
+const THRASHING_NANOS: i64 = 3 * SECOND;
+
+static GAUGE: OnceLock<Gauge> = OnceLock::new();
+static OWN_ACCOUNT: AtomicUsize = AtomicUsize::new(NO_ACCOUNT);
+
+/// This is a part of the job's table, and is valid when zeroed.
+#[repr(C)]
+pub(crate) struct Ledger {
+    /// The node's `memory=`, or zero.
+    share_bytes: AtomicI64,
+    /// The sum of all changes that watched processes have made, and the value at which that leaves no room.
+    taken_bytes: AtomicI64,
+    allowed_bytes: AtomicI64,
+    next_reading: AtomicI64,
+    is_tight: AtomicBool,
+    /// A futex that counts the requests for room. The last came from this process, which had so much memory.
+    requests: AtomicU32,
+    requester: AtomicU32,
+    requester_bytes: AtomicUsize,
+    far_peak_bytes: AtomicUsize,
+    fetched_bytes: AtomicUsize,
+    written_bytes: AtomicUsize,
+    waited_nanos: AtomicI64,
+    has_noted_thrashing: AtomicBool,
+    /// The accounts from this one on have never been used.
+    accounts_used: AtomicUsize,
+    accounts: [Entry; ACCOUNTS_MAX],
+}
+
+#[repr(C)]
+struct Entry {
+    /// This is zero in an unused entry.
+    process: AtomicU32,
+    own_bytes: AtomicUsize,
+    far_bytes: AtomicUsize,
+}
+
+fn ledger() -> &'static Ledger {
+    &job::table().ledger
+}
+
+/// Opens the gauge of this host, in the first process of a rank. Its descendants inherit the descriptors.
+pub(crate) fn open_gauge() -> Option<GaugeDescriptors> {
+    let keep = |file: File| File::from(report::keep(&file));
+    let opened = Gauge::open().inspect_err(|error| {
+        report::warn(&format!("the free memory of a host is unknown, so the job may exceed it: {error}"));
+    });
+    let Gauge { meminfo, groups } = opened.ok()?;
+    let groups =
+        groups.into_iter().map(|it| Group { usage: keep(it.usage), statistics: keep(it.statistics), ..it });
+    let gauge = GAUGE.get_or_init(|| Gauge { meminfo: keep(meminfo), groups: groups.collect() });
+    let describe = |group: &Group| GroupDescriptors {
+        limit_bytes: group.limit_bytes,
+        usage: group.usage.as_raw_fd(),
+        statistics: group.statistics.as_raw_fd(),
+    };
+    Some(GaugeDescriptors {
+        meminfo: gauge.meminfo.as_raw_fd(),
+        groups: gauge.groups.iter().map(describe).collect(),
+    })
+}
+
+pub(crate) fn inherit_gauge(descriptors: &GaugeDescriptors, take: impl Fn(i32) -> File) {
+    let group = |group: &GroupDescriptors| Group {
+        limit_bytes: group.limit_bytes,
+        usage: take(group.usage),
+        statistics: take(group.statistics),
+    };
+    GAUGE.get_or_init(|| Gauge {
+        meminfo: take(descriptors.meminfo),
+        groups: descriptors.groups.iter().map(group).collect(),
+    });
+}
+
+pub(crate) fn set_share(bytes: u64) {
+    ledger().share_bytes.store(bytes.cast_signed(), SeqCst);
+}
+
+/// Returns how much may still be allocated on this host before the kernel's limit is near.
+pub(crate) fn room_of_host() -> i64 {
+    const UNKNOWN: i64 = 1 << 60;
+    GAUGE.get().and_then(|gauge| gauge.read().ok()).map_or(UNKNOWN, |reading| reading.room_bytes())
+}
+
+/// Returns the bytes that this host's threads can fill in a nanosecond.
+fn fill_rate() -> i64 {
+    static RATE: OnceLock<i64> = OnceLock::new();
+    *RATE.get_or_init(|| FILL_RATE_MAX.min(i64::from(cpus::usable()) * FILL_RATE_OF_CPU))
+}
+
+/// Returns how much of a host's room may be used without a watch.
+fn slack_of(room_bytes: i64) -> i64 {
+    room_bytes - fill_rate() * TICK_NANOS
+}
+
+pub(crate) fn slack_of_host() -> i64 {
+    slack_of(room_of_host())
+}
+
+/// Works like [`is_tight`] on a rank other than 0, which has no ledger.
+pub(crate) fn is_host_tight() -> bool {
+    static NEXT_READING: AtomicI64 = AtomicI64::new(0);
+    let now = clocks::now();
+    if now < NEXT_READING.load(SeqCst) {
+        return false;
+    }
+    let slack = slack_of_host();
+    if slack > 0 {
+        NEXT_READING.store(next_reading(now, slack), SeqCst);
+    }
+    slack <= 0
+}
+
+/// Returns the time before which a slack cannot be used up.
+fn next_reading(now: i64, slack_bytes: i64) -> i64 {
+    now + (slack_bytes / fill_rate()).clamp(READING_NANOS_MIN, READING_NANOS_MAX)
+}
+
+impl Ledger {
+    fn read_if_due(&self) {
+        let due = self.next_reading.load(SeqCst);
+        let now = clocks::now();
+        if now >= due
+            && self.next_reading.compare_exchange(due, now + READING_NANOS_MIN, SeqCst, SeqCst).is_ok()
+        {
+            self.read();
+        }
+    }
+
+    fn read(&self) {
+        // What is taken during the reading may count twice, but is never missed.
+        let taken = self.taken_bytes.load(SeqCst);
+        let now = clocks::now();
+        let mut own_bytes = 0;
+        let mut far_bytes = 0;
+        let mut processes = 0;
+        for entry in self.entries().iter().filter(|entry| entry.is_live()) {
+            own_bytes += entry.own_bytes.load(SeqCst) as i64;
+            far_bytes += entry.far_bytes.load(SeqCst);
+            processes += 1;
+        }
+        self.far_peak_bytes.fetch_max(far_bytes, SeqCst);
+
+        let mut room = room_of_host();
+        let mut slack = slack_of(room) - (processes - 1).max(0) * PROCESS_MARGIN_BYTES;
+        if let share @ 1.. = self.share_bytes.load(SeqCst) {
+            room = room.min(share - own_bytes);
+            // Nothing is killed for exceeding this limit briefly, so a smaller margin will do.
+            slack = slack.min(slack_of(share - own_bytes).max(share - own_bytes - share / 4));
+        }
+        self.allowed_bytes.store(taken + room, SeqCst);
+        self.is_tight.store(slack <= 0, SeqCst);
+        self.next_reading.store(next_reading(now, slack), SeqCst);
+    }
+
+    fn entries(&self) -> &[Entry] {
+        &self.accounts[..self.accounts_used.load(SeqCst).min(ACCOUNTS_MAX)]
+    }
+
+    fn own_entry(&self) -> Option<&Entry> {
+        self.accounts
+            .get(OWN_ACCOUNT.load(SeqCst))
+            .filter(|entry| entry.process.load(SeqCst) == std::process::id())
+    }
+
+    fn claim_entry(&self) -> Option<&Entry> {
+        let is_claimed =
+            |entry: &Entry| entry.process.compare_exchange(0, std::process::id(), SeqCst, SeqCst).is_ok();
+        let index = self.accounts.iter().position(is_claimed)?;
+        self.accounts_used.fetch_max(index + 1, SeqCst);
+        OWN_ACCOUNT.store(index, SeqCst);
+        Some(&self.accounts[index])
+    }
+
+    fn record(&self, holding: Holding) {
+        let is_large = holding.own_bytes.max(holding.resident_bytes) + holding.far_bytes >= ACCOUNT_BYTES_MIN;
+        let entry = self.own_entry().or_else(|| if is_large { self.claim_entry() } else { None });
+        if let Some(entry) = entry {
+            entry.own_bytes.store(holding.own_bytes, SeqCst);
+            entry.far_bytes.store(holding.far_bytes, SeqCst);
+            self.far_peak_bytes.fetch_max(holding.far_bytes, SeqCst);
+        }
+    }
+}
+
+impl Entry {
+    /// Frees the entry of a process that has been killed.
+    fn is_live(&self) -> bool {
+        let id = self.process.load(SeqCst);
+        let Some(process) = Pid::from_raw(id.cast_signed()) else { return false };
+        let is_gone = rustix::process::test_kill_process(process) == Err(Errno::SRCH);
+        if is_gone {
+            // If this fails, another process has freed it.
+            let _ = self.process.compare_exchange(id, 0, SeqCst, SeqCst);
+        }
+        !is_gone
+    }
+}
+
+/// Frees the account of this process, before it exits or executes another program.
+pub(crate) fn close_account() {
+    if let Some(entry) = ledger().own_entry() {
+        entry.process.store(0, SeqCst);
+    }
+}
+
+pub(crate) fn is_tight() -> bool {
+    ledger().read_if_due();
+    ledger().is_tight.load(SeqCst)
+}
+
+/// Returns whether this runtime may allocate so much for a moment, besides what the program has.
+pub(crate) fn has_room_for_copy(bytes: usize) -> bool {
+    room().min(slack_of_host()) > bytes as i64
+}
+
+pub(crate) fn room() -> i64 {
+    let ledger = ledger();
+    ledger.read_if_due();
+    ledger.allowed_bytes.load(SeqCst) - ledger.taken_bytes.load(SeqCst)
+}
+
+/// The private memory of a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holding {
+    /// What it has on this host without, and with, the pages that it still shares with its parent.
+    pub(crate) own_bytes: usize,
+    pub(crate) resident_bytes: usize,
+    pub(crate) far_bytes: usize,
+}
+
+/// The account of a watched process, which knows its memory exactly.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    published: Holding,
+    suspected_bytes: usize,
+    /// What the process has had when it last asked for room.
+    requested_at: (usize, usize),
+}
+
+impl Account {
+    /// Begins with memory that the readings already include.
+    pub(crate) fn open(&mut self, holding: Holding) {
+        self.published = holding;
+        ledger().record(holding);
+        ledger().read();
+    }
+
+    pub(crate) fn publish(&mut self, holding: Holding) {
+        let before = std::mem::replace(&mut self.published, holding);
+        if before != holding {
+            ledger().taken_bytes.fetch_add(holding.own_bytes as i64 - before.own_bytes as i64, SeqCst);
+            ledger().record(holding);
+        }
+        if self.suspected_bytes >= SUSPECTED_BYTES_MAX {
+            self.suspected_bytes = 0;
+            ledger().read();
+        }
+    }
+
+    /// Deducts memory from the room that may or may not have been allocated.
+    pub(crate) fn suspect(&mut self, bytes: usize) {
+        ledger().taken_bytes.fetch_add(bytes as i64, SeqCst);
+        self.suspected_bytes += bytes;
+    }
+
+    /// Notes that the process lacks room. Now and then, this asks the others to give up some of theirs.
+    pub(crate) fn ask_for_room(&mut self, resident_bytes: usize, evicted_bytes: usize) {
+        let ledger = ledger();
+        let (resident, evicted) = self.requested_at;
+        if resident_bytes.abs_diff(resident) + (evicted_bytes - evicted) < REQUEST_BYTES {
+            return;
+        }
+        self.requested_at = (resident_bytes, evicted_bytes);
+        let is_other = |entry: &Entry| ![0, std::process::id()].contains(&entry.process.load(SeqCst));
+        if ledger.entries().iter().any(is_other) {
+            ledger.requester.store(std::process::id(), SeqCst);
+            ledger.requester_bytes.store(resident_bytes, SeqCst);
+            wake_reclaimers();
+        }
+    }
+}
+
+pub(crate) fn requests() -> u32 {
+    ledger().requests.load(SeqCst)
+}
+
+/// Waits until there have been other requests than those seen, and returns their number. It may return early.
+pub(crate) fn await_request(seen: u32) -> u32 {
+    // Every error means that the word has to be read again.
+    let _ = futex::wait(&ledger().requests, futex::Flags::empty(), seen, None);
+    requests()
+}
+
+pub(crate) fn wake_reclaimers() {
+    ledger().requests.fetch_add(1, SeqCst);
+    // It cannot fail for this word.
+    let _ = futex::wake(&ledger().requests, futex::Flags::empty(), i32::MAX as u32);
+}
+
+pub(crate) fn is_request_of_other_process() -> bool {
+    ledger().requester.load(SeqCst) != std::process::id()
+}
+
+pub(crate) fn requester_bytes() -> usize {
+    ledger().requester_bytes.load(SeqCst)
+}
+
+/// Keeps the account of a process that is not watched, from what the kernel says.
+#[derive(Debug)]
+pub(crate) struct Estimator {
+    sizes: Option<Kept>,
+    /// What the process has had at its last fork, and what its parent has had at that which has created it.
+    bequeathed_bytes: usize,
+    inherited_bytes: usize,
+}
+
+impl Estimator {
+    pub(crate) const fn new() -> Self {
+        Self { sizes: None, bequeathed_bytes: 0, inherited_bytes: 0 }
+    }
+
+    /// Returns the anonymous memory, unless the process has always been small.
+    fn resident_bytes(&mut self, footprint: &Footprint) -> Option<usize> {
+        if footprint.peak_pages * PAGE_BYTES < ACCOUNT_BYTES_MIN {
+            return None;
+        }
+        if self.sizes.is_none() {
+            self.sizes = Kept::new(&File::open("/proc/self/statm").ok()?).ok();
+        }
+        let mut text = [0; 128];
+        let length = self.sizes.as_ref()?.file().read_at(&mut text, 0).ok()?;
+        let mut pages =
+            str::from_utf8(&text[..length]).ok()?.split(' ').map(|word| word.parse::<usize>().ok());
+        let (all, of_files) = (pages.nth(1)??, pages.next()??);
+        Some(all.saturating_sub(of_files) * PAGE_BYTES)
+    }
+
+    pub(crate) fn publish(&mut self) {
+        let footprint = Footprint::of_this_process();
+        let Some(resident_bytes) = self.resident_bytes(&footprint) else { return };
+        // Each fault may have copied an inherited page.
+        let still_shared = self.inherited_bytes.saturating_sub(footprint.faults * PAGE_BYTES);
+        ledger().record(Holding {
+            own_bytes: resident_bytes.saturating_sub(still_shared),
+            resident_bytes,
+            far_bytes: 0,
+        });
+    }
+
+    pub(crate) fn prepare_fork(&mut self) {
+        self.bequeathed_bytes = self.resident_bytes(&Footprint::of_this_process()).unwrap_or(0);
+    }
+
+    /// Continues in a forked child, which has closed the descriptor.
+    pub(crate) fn become_child(&mut self) {
+        std::mem::forget(self.sizes.take());
+        self.inherited_bytes = self.bequeathed_bytes;
+    }
+}
+
+pub(crate) fn note_fetch(bytes: usize) {
+    ledger().fetched_bytes.fetch_add(bytes, SeqCst);
+}
+
+pub(crate) fn note_write(bytes: usize) {
+    ledger().written_bytes.fetch_add(bytes, SeqCst);
+}
+
+/// Measures the time that a process's threads spend in the pager, and tells the user if that is most of it.
+#[derive(Debug)]
+pub(crate) struct Stall {
+    /// The threads that are in the pager, and the most that have been at once in this period.
+    threads: i64,
+    threads_max: i64,
+    period_start: i64,
+    waited_nanos: i64,
+    /// What the job had fetched and written when the period began.
+    traffic: (usize, usize),
+    last_end: Option<i64>,
+}
+
+impl Stall {
+    pub(crate) const fn new() -> Self {
+        Self { threads: 0, threads_max: 0, period_start: 0, waited_nanos: 0, traffic: (0, 0), last_end: None }
+    }
+
+    pub(crate) fn begin(&mut self) {
+        self.threads += 1;
+        self.threads_max = self.threads_max.max(self.threads);
+    }
+
+    pub(crate) fn end(&mut self, started: i64, is_paging: bool) {
+        self.threads -= 1;
+        if !is_paging {
+            return;
+        }
+        let now = clocks::now();
+        let ledger = ledger();
+        ledger.waited_nanos.fetch_add(now - started, SeqCst);
+        self.waited_nanos += now - started;
+        self.last_end = Some(now);
+        let elapsed = now - self.period_start;
+        if elapsed < THRASHING_NANOS {
+            return;
+        }
+        let traffic = (ledger.fetched_bytes.load(SeqCst), ledger.written_bytes.load(SeqCst));
+        // A program that only fills its memory has not shown yet how it uses that.
+        let is_fetching = traffic.0 - self.traffic.0 > (traffic.1 - self.traffic.1) / 2;
+        let share = self.waited_nanos as f64 / (elapsed * self.threads_max.max(1)) as f64;
+        if is_fetching
+            && share > THRASHING_SHARE
+            && report::has_stderr_of_job()
+            && !ledger.has_noted_thrashing.swap(true, SeqCst)
+        {
+            report::say(&format!(
+                "the program is thrashing: it spends {:.0} % of its time waiting for memory on other nodes; give this \
+                 host more memory, or let the program work on less data at a time",
+                100.0 * share.min(1.0)
+            ));
+        }
+        *self = Self { threads_max: self.threads, period_start: now, waited_nanos: 0, traffic, ..*self };
+    }
+
+    pub(crate) fn nanos_since_last(&self) -> i64 {
+        self.last_end.map_or(i64::MAX, |time| clocks::now() - time)
+    }
+}
+
+/// What paging has cost the job so far. The field names are part of `--profile-json`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Summary {
+    /// The most memory that has been only on other nodes.
+    pub(crate) peak_bytes: usize,
+    pub(crate) written_bytes: usize,
+    pub(crate) fetched_bytes: usize,
+    /// The sum for all threads.
+    pub(crate) waited_seconds: f64,
+}
+
+impl Summary {
+    pub(crate) fn so_far() -> Self {
+        let ledger = ledger();
+        Self {
+            peak_bytes: ledger.far_peak_bytes.load(SeqCst),
+            written_bytes: ledger.written_bytes.load(SeqCst),
+            fetched_bytes: ledger.fetched_bytes.load(SeqCst),
+            waited_seconds: seconds(ledger.waited_nanos.load(SeqCst)),
+        }
+    }
+}
+
+/// Formats a size for the user.
+pub(crate) fn size(bytes: usize) -> String {
+    if bytes >= 10 << 30 {
+        format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))
+    } else {
+        format!("{} MiB", bytes.div_ceil(1 << 20))
+    }
+}
