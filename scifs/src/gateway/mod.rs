@@ -126,6 +126,8 @@ impl Gateway {
         if !is_suitable(&info) {
             return Err(Refusal::UnsuitableFile);
         }
+        // The process has chosen this node. Reclaim might choose the process's own, whose memory it needs.
+        file.prefer_spilling();
         let credentials = Credentials { id: u64::from_ne_bytes(random()?), key: random()? };
         let grant = Grant {
             file,

@@ -341,6 +341,19 @@ fn full_node_refuses_only_new_pages_and_moves_none_to_other_members() {
 }
 
 #[test]
+fn node_spills_although_another_member_has_free_memory() {
+    let sandbox = Sandbox::new("gateway-own-disk");
+    let mut cluster = Cluster::with_options(1, &format!("memory=16M,spill={}", sandbox.mkdir("spill")));
+    cluster.set_options("memory=128M");
+    cluster.add();
+    let file = unlinked_file(&cluster, 1);
+    let mut client = Client::new(&file, 0);
+    client.write_all(0..192, 0);
+    client.check(0..192, 0);
+    assert_eq!(used_bytes(&cluster, 1), 0);
+}
+
+#[test]
 fn node_is_full_only_when_its_spill_file_is() {
     let sandbox = Sandbox::new("gateway-spill");
     let cluster = Cluster::with_options(1, &format!("memory=16M,spill={}", sandbox.disk("size=160M")));

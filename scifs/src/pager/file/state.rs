@@ -27,6 +27,7 @@ pub struct File {
     readahead: Mutex<Readahead>,
     rival: Mutex<Rival>,
     fences: Fences,
+    prefers_spilling: AtomicBool,
     /// A deleted file can still be open here, through a handle from an earlier membership.
     deleted: AtomicBool,
 }
@@ -44,6 +45,7 @@ impl File {
             readahead: Mutex::default(),
             rival: Mutex::default(),
             fences: Fences::default(),
+            prefers_spilling: AtomicBool::new(false),
             deleted: AtomicBool::new(false),
         }
     }
@@ -86,6 +88,15 @@ impl File {
 
     pub(in crate::pager) fn rival(&self) -> MutexGuard<'_, Rival> {
         self.rival.lock()
+    }
+
+    /// Makes reclaim move the file's pages to other members only when this node cannot spill them.
+    pub fn prefer_spilling(&self) {
+        self.prefers_spilling.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::pager) fn prefers_spilling(&self) -> bool {
+        self.prefers_spilling.load(Ordering::Relaxed)
     }
 
     pub fn is_deleted(&self) -> bool {

@@ -156,7 +156,12 @@ impl Pass<'_> {
             for run in message_runs(&spilled) {
                 self.spill(run);
             }
+            let prefers_spilling = file.as_ref().is_some_and(|file| file.prefers_spilling());
             for run in message_runs(&moved) {
+                if prefers_spilling && self.spills.has_room() {
+                    self.spill(run);
+                    continue;
+                }
                 match self.destination(shard, run) {
                     Some(destination) => self.move_to(shard, run, destination),
                     None => self.spill(run),
