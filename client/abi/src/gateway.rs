@@ -29,8 +29,7 @@ pub struct Store {
     pub member: u32,
     /// It is the node that has answered.
     pub is_local: bool,
-    /// What it has last announced, including the room in its spill file. Its gateway is full before this
-    /// reaches zero, because a node keeps up to a tenth of its memory free.
+    /// What it could store in memory at its last announcement. With a spill file, it also accepts more.
     pub free_bytes: u64,
 }
 

@@ -10,6 +10,7 @@ use scios::cluster::Member;
 use zerocopy::IntoBytes;
 
 use super::limits::PROBE_TIMEOUT;
+use crate::pager::high_watermark;
 use crate::services::Services;
 
 pub(super) fn is_store(member: &Member) -> bool {
@@ -22,12 +23,13 @@ pub(crate) fn stores(services: &Services) -> Vec<Store> {
     let mut stores = Vec::new();
     for member in status.view.members().filter(|member| is_store(member)) {
         let is_local = member.id == status.id;
-        let free_bytes = match status.announcements.iter().find(|entry| entry.member == member.id) {
-            _ if is_local => services.memory.available_bytes() + services.memory.spill_status().free_bytes,
-            Some(announced) => announced.free.saturating_add(announced.spill.free_bytes),
+        let (free_bytes, spill) = match status.announcements.iter().find(|entry| entry.member == member.id) {
+            _ if is_local => (services.memory.available_bytes(), services.memory.spill_status()),
+            Some(announced) => (announced.free, announced.spill),
             // A member that has announced nothing has only just joined, so it is empty.
-            None => member.memory,
+            None => (member.memory, Default::default()),
         };
+        let free_bytes = free_bytes.saturating_sub(high_watermark(member.memory, spill));
         stores.push(Store { member: member.number, is_local, free_bytes });
     }
     stores.sort_by_key(|store| (!store.is_local, Reverse(store.free_bytes)));

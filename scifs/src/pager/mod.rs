@@ -67,6 +67,7 @@ pub use host::{KernelCache, PrefillGrant, PrefillPages, ProcessMappings};
 pub use io::{PageIo, PrefetchExecutor, PrefetchRange};
 pub(crate) use limits::PREFILL_PAGES_MAX;
 pub use membership::{Lifecycle, RetainedPages};
+pub(crate) use memory::watermarks::high_watermark;
 pub use memory::{FreeMemory, WriteRoom};
 pub use mutation::Mutation;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};

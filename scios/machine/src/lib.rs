@@ -23,8 +23,11 @@ struct Controller {
 const VERSION_1: Controller = Controller { limit: "memory.limit_in_bytes", usage: "memory.usage_in_bytes" };
 const VERSION_2: Controller = Controller { limit: "memory.max", usage: "memory.current" };
 /// The mount points of the v2, hybrid and v1 layouts.
-const HIERARCHIES: [(&str, &Controller); 3] =
-    [("/sys/fs/cgroup", &VERSION_2), ("/sys/fs/cgroup/unified", &VERSION_2), ("/sys/fs/cgroup/memory", &VERSION_1)];
+const HIERARCHIES: [(&str, &Controller); 3] = [
+    ("/sys/fs/cgroup", &VERSION_2),
+    ("/sys/fs/cgroup/unified", &VERSION_2),
+    ("/sys/fs/cgroup/memory", &VERSION_1),
+];
 /// The lines of `memory.stat` that count what the kernel can drop. Version 1 includes the descendants only in
 /// the lines with the prefix.
 const DROPPABLE_1: [&str; 2] = ["total_active_file", "total_inactive_file"];
@@ -103,7 +106,9 @@ impl Gauge {
         let text = read_text(&self.meminfo)?;
         let bytes = |name| field(&text, name).and_then(|kibibytes| kibibytes.checked_mul(1024));
         match (bytes("MemTotal:"), bytes("MemAvailable:")) {
-            (Some(limit_bytes), Some(free_bytes)) => Ok(Reading { limit_bytes, free_bytes, is_cgroup: false }),
+            (Some(limit_bytes), Some(free_bytes)) => {
+                Ok(Reading { limit_bytes, free_bytes, is_cgroup: false })
+            }
             _ => Err(io::Error::other(format!("{MEMINFO} lacks MemTotal or MemAvailable"))),
         }
     }
@@ -131,7 +136,8 @@ fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 fn droppable_bytes(statistics: &str) -> u64 {
-    let names: &[&str] = if field(statistics, DROPPABLE_1[0]).is_some() { &DROPPABLE_1 } else { &DROPPABLE_2 };
+    let names: &[&str] =
+        if field(statistics, DROPPABLE_1[0]).is_some() { &DROPPABLE_1 } else { &DROPPABLE_2 };
     names.iter().filter_map(|name| field(statistics, name)).sum()
 }
 
