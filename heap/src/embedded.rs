@@ -45,6 +45,8 @@ const SPARES_MAX: usize = 24;
 pub struct Sharing {
     /// Returns whether several nodes share the memory by now.
     pub is_shared: fn() -> bool,
+    /// Returns whether private memory is being paged. Kept runs would then be stored and fetched for nothing.
+    pub is_paged: fn() -> bool,
     /// The total size of a thread's spares that may exceed 32 MiB each. NumPy allocates the result of each
     /// operation anew.
     pub large_spare_bytes_max: usize,
@@ -167,7 +169,7 @@ impl ThreadHeap {
         }
         // The limit does not see what the program maps itself, as Python does for its objects. A run is
         // therefore kept only if its size recurs, which is not so for the buffer of an input file.
-        let is_kept = bytes <= self.largest_freed_bytes;
+        let is_kept = bytes <= self.largest_freed_bytes && !(self.sharing.is_paged)();
         if bytes <= KEPT_RUN_BYTES_MAX {
             self.largest_freed_bytes = self.largest_freed_bytes.max(bytes);
         }

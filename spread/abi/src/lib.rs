@@ -221,6 +221,8 @@ pub struct Machine {
     pub home_cpus: AtomicU32,
     /// The memory is on the cluster, where freeing pages takes round trips. Only speed depends on it.
     pub is_memory_shared: AtomicBool,
+    /// Some of the private memory has been paged out. Only speed depends on it.
+    pub is_memory_paged: AtomicBool,
     /// The program keeps its own OpenMP runtime, to which the library's `GOMP_parallel` must pass its calls.
     pub has_own_openmp: AtomicBool,
     /// The user has set `OMP_NUM_THREADS`, and not a program that starts one worker for each CPU.

@@ -23,7 +23,7 @@ use scifs_spread_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
-use crate::memory::{Miss, Stage};
+use crate::memory::{Miss, Period};
 use crate::report::{self, OrFail};
 use crate::robust::RobustList;
 use crate::{clocks, memory};
@@ -472,7 +472,7 @@ fn on_own_fault(signal: &Signal, registers: &mut Registers) {
     registers.rip = memory::recovery_from(rip).unwrap_or_else(|| {
         let Signal { number, address, .. } = signal;
         if signal.is_missing_page() {
-            Stage::current().check_page(*address);
+            Period::current().check_page(*address);
         }
         report::fail(format_args!("internal error: signal {number} for {address:#x} at {rip:#x}"))
     });
@@ -889,7 +889,7 @@ impl Cpu {
         // This becomes the stack pointer for a moment, so there must be room for a signal's frame below it.
         let place = (start + SIGNAL_STACK_BYTES - size_of::<UserContext>()) as *mut UserContext;
         let core = &*self.core;
-        let stage = Stage::current();
+        let period = Period::current();
         let enter = || {
             let was_blocked = core.is_blocked.swap(false, SeqCst);
             // SAFETY: the signal stack is unused, and `scifs_leave` restores the registers that a call
@@ -919,7 +919,7 @@ impl Cpu {
             }
             Some(signal) => {
                 if signal.is_missing_page() {
-                    stage.check_page(signal.address);
+                    period.check_page(signal.address);
                 }
                 Stop::Fault(*signal)
             }

@@ -27,7 +27,7 @@ use scifs_spread_policy::Loads;
 
 use crate::memory::budget::{self, Ledger};
 use crate::procfs;
-use crate::report::{self, OrFail};
+use crate::report::{self, OrFail, Outlet};
 
 /// The kernel's `PID_MAX_LIMIT`.
 const PROCESS_IDS: usize = 1 << 22;
@@ -39,7 +39,10 @@ pub(crate) struct Table {
     pub(crate) remote_work: AtomicI64,
     pub(crate) traffic: Traffic,
     pub(crate) ledger: Ledger,
-    launcher: LauncherPipe,
+    launcher: SharedOutlet,
+    console: SharedOutlet,
+    /// A process has lost its memory. It may lack the privileges to end the first one.
+    pub(crate) has_failed: AtomicBool,
     /// A process other than the first has had threads, and has written the profile if the user wants one.
     pub(crate) has_child_with_threads: AtomicBool,
     /// The first process is exiting.
@@ -56,9 +59,9 @@ pub(crate) struct Table {
     usages: [RemoteUsage; PROCESS_IDS],
 }
 
-/// Where the first process has the pipe on which it tells the launcher why the job ends.
+/// Where the first process has an [`Outlet`].
 #[repr(C)]
-struct LauncherPipe {
+struct SharedOutlet {
     process: AtomicI32,
     descriptor: AtomicI32,
     inode: AtomicU64,
@@ -186,26 +189,47 @@ pub(crate) fn name_memory_file() -> (PathBuf, String) {
     (memory_file(&job().path, &suffix), suffix)
 }
 
-/// Lets the other processes [`fail`] the job. The first process calls this in each of its programs.
-pub(crate) fn publish_launcher_pipe() {
-    let launcher = &table().launcher;
-    let descriptor = report::LAUNCHER.number();
-    launcher.process.store(std::process::id().cast_signed(), SeqCst);
-    launcher.descriptor.store(descriptor, SeqCst);
-    launcher.inode.store(procfs::link_to(descriptor).metadata().map_or(0, |pipe| pipe.ino()), SeqCst);
+/// Lets the other processes [`fail`] the job and [`say`] something. The first process calls this in each of its
+/// programs.
+pub(crate) fn publish_outlets() {
+    table().launcher.publish(&report::LAUNCHER);
+    table().console.publish(&report::CONSOLE);
+}
+
+impl SharedOutlet {
+    fn publish(&self, outlet: &Outlet) {
+        // A regular file that is opened again has a position of its own, so texts would overwrite each other.
+        let stream = procfs::link_to(outlet.number()).metadata().ok().filter(|status| !status.is_file());
+        self.process.store(std::process::id().cast_signed(), SeqCst);
+        self.descriptor.store(outlet.number(), SeqCst);
+        self.inode.store(stream.map_or(0, |status| status.ino()), SeqCst);
+    }
+
+    /// Returns whether the text has been written.
+    fn write(&self, text: &str) -> bool {
+        let path = format!("/proc/{}/fd/{}", self.process.load(SeqCst), self.descriptor.load(SeqCst));
+        let open = || File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(&path);
+        // The first process may have ended, and another may have its ID.
+        Path::new(&path).metadata().is_ok_and(|status| status.ino() == self.inode.load(SeqCst))
+            && open().and_then(|mut stream| stream.write_all(text.as_bytes())).is_ok()
+    }
+}
+
+/// Says something that concerns the whole job, even if a parent has captured this process's standard error.
+pub(crate) fn say(message: &str) {
+    if report::has_stderr_of_job() {
+        report::say(message);
+    } else {
+        table().console.write(&report::line(message));
+    }
 }
 
 /// Ends the whole job, from any of its processes. A script would otherwise go on without the one that has failed.
 pub(crate) fn fail(reason: impl Display) -> ! {
     let launcher = &table().launcher;
-    let first = Pid::from_raw(launcher.process.load(SeqCst));
-    let path = format!("/proc/{}/fd/{}", launcher.process.load(SeqCst), launcher.descriptor.load(SeqCst));
-    // The first process may have ended, and another may have its ID.
-    let is_pipe = Path::new(&path).metadata().is_ok_and(|pipe| pipe.ino() == launcher.inode.load(SeqCst));
-    if is_pipe
-        && let Some(first) = first
-        && let Ok(mut pipe) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(path)
-        && pipe.write_all(format!("{reason}\n").as_bytes()).is_ok()
+    table().has_failed.store(true, SeqCst);
+    if launcher.write(&format!("{reason}\n"))
+        && let Some(first) = Pid::from_raw(launcher.process.load(SeqCst))
         && kill_process(first, Signal::KILL).is_ok()
     {
         report::die();

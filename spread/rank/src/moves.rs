@@ -19,7 +19,7 @@ use crate::cpu::{self, Call};
 use crate::curfew::Pass;
 use crate::link::Key;
 use crate::memory::image::{self, DepartError, Image, Lineage};
-use crate::memory::{self, Stage, paging};
+use crate::memory::{self, Stage, budget, paging};
 use crate::peer::{AttachError, Peer};
 use crate::process::Process;
 use crate::robust::RobustList;
@@ -34,6 +34,8 @@ const RANDOM_INTERVAL: i64 = SECOND / 100;
 const MOVE_SECONDS_MIN: f64 = 0.02;
 /// A rank that has had too little memory is not tried again for this long.
 const FULL_INTERVAL: i64 = 10 * SECOND;
+/// Asking how much memory is shared takes a message to every node.
+const STALLED_NANOS_MIN: i64 = SECOND / 4;
 /// A smaller move does not show the rate of the link.
 const MEASURED_BYTES_MIN: usize = 16 << 20;
 /// These are assumed until the job has measured its link.
@@ -49,6 +51,9 @@ struct Reviewer {
     work: i64,
     /// A forced distribution leaves the process on rank 0 until then.
     held_until: i64,
+    /// The time that its threads have lost on rank 0 in shared memory, and how much makes it look at the cause.
+    stalled: i64,
+    stalled_max: i64,
     /// The ranks that have lacked the memory for the process, and until when they count as having no CPUs.
     full_until: BTreeMap<usize, i64>,
 }
@@ -117,6 +122,8 @@ impl Moves {
             reviewed_at: now,
             work: work_nanos(),
             held_until: 0,
+            stalled: 0,
+            stalled_max: STALLED_NANOS_MIN,
             full_until: BTreeMap::new(),
         };
         Self {
@@ -230,6 +237,9 @@ impl Process {
         }
         let rank = image::if_away(|image| image.peer.rank).unwrap_or(0);
         let wanted = self.choose_rank(rank, now);
+        if self.regrets_sharing() {
+            self.unshare_memory();
+        }
         if wanted != rank {
             self.move_to(wanted);
         }
@@ -258,7 +268,12 @@ impl Process {
             Distribution::Remote => rank,
             Distribution::Random => RandomState::new().hash_one(now) as usize % size,
             // The placement of its threads makes the claims.
-            _ if is_spread => rank,
+            _ if is_spread => {
+                // A job whose threads mostly run on several ranks needs its shared memory.
+                let mut reviewer = lock(&moves.reviewer);
+                reviewer.stalled = (reviewer.stalled - HOME_INTERVAL).max(0);
+                rank
+            }
             _ => self.consult_placement(rank, now, can_move),
         }
     }
@@ -278,9 +293,10 @@ impl Process {
         let is_paging = seconds(paging::nanos_since_paging()) < move_seconds;
         let mut reviewer = lock(&moves.reviewer);
         let work = (work - std::mem::replace(&mut reviewer.work, work)).max(0);
+        let elapsed = (now - std::mem::replace(&mut reviewer.reviewed_at, now)).max(1);
         let sample = ProcessSample {
             now: seconds(now),
-            seconds: seconds(now - std::mem::replace(&mut reviewer.reviewed_at, now)),
+            seconds: seconds(elapsed),
             rank,
             // The time in system calls counts as idle, even if the kernel is working.
             active: seconds(active.max(work)),
@@ -290,6 +306,11 @@ impl Process {
             move_seconds,
             can_move: can_move && (rank != 0 || !is_paging),
         };
+        if Stage::current() == Stage::Shared {
+            let wanted = sample.active.min(sample.seconds * f64::from(moves.cpus[0]));
+            reviewer.stalled +=
+                ((wanted - sample.work).max(0.0) / wanted.max(sample.seconds) * elapsed as f64) as i64;
+        }
         let mut cpus = moves.cpus.clone();
         reviewer.full_until.retain(|_, time| *time > now);
         for full in reviewer.full_until.keys() {
@@ -298,6 +319,24 @@ impl Process {
         let decision = reviewer.placement.review(job::table().loads(&cpus), &sample);
         moves.may_spread_threads.store(decision.may_spread_threads && !is_paging, SeqCst);
         decision.rank
+    }
+
+    /// Returns whether the memory is shared, does not fit in the node of rank 0, and has kept the threads there
+    /// waiting for as long as making it private again would take.
+    fn regrets_sharing(&self) -> bool {
+        let mut reviewer = lock(&self.moves.reviewer);
+        if self.moves.distribution != Distribution::Auto || reviewer.stalled < reviewer.stalled_max {
+            return false;
+        }
+        let bytes = if Stage::current() == Stage::Shared { memory::shared().stored_bytes() } else { 0 };
+        if bytes < budget::bytes_of_node() / 4 * 3 {
+            reviewer.stalled = 0;
+            reviewer.stalled_max = STALLED_NANOS_MIN;
+            return false;
+        }
+        reviewer.stalled_max =
+            STALLED_NANOS_MIN.max((bytes as f64 / USUAL_BYTES_PER_SECOND * SECOND as f64) as i64);
+        reviewer.stalled >= reviewer.stalled_max
     }
 
     /// Brings the process to rank 0 for something that is possible only there, and keeps it there for a while.

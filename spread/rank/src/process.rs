@@ -17,7 +17,7 @@ use crate::link::Key;
 use crate::loader::Executable;
 use crate::meetings::Meetings;
 use crate::memory::budget::{self, Summary};
-use crate::memory::{self, ClusterFile, Stage, image};
+use crate::memory::{self, ClusterFile, Stage, image, paging};
 use crate::moves::Moves;
 use crate::peer::AttachError;
 use crate::peers::{self, Peers};
@@ -87,7 +87,7 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
     };
     let mut peers = None;
     if settings.is_first_process() {
-        job::publish_launcher_pipe();
+        job::publish_outlets();
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
         memory::shared().attach(file);
         for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
@@ -294,6 +294,21 @@ impl Process {
         }
     }
 
+    /// Makes the memory private again, and gives up the other ranks. The caller must have blocked signals.
+    pub(crate) fn unshare_memory(&self) {
+        if !memory::may_reserve_privately() || !paging::insist_on_watch() {
+            return;
+        }
+        report::warn(
+            "the program's memory does not fit on rank 0, so its threads stay there from now on, where it can be \
+             paged in large units",
+        );
+        // Threads that have gone to sleep in shared memory cannot be woken for a move.
+        self.confine();
+        self.leave_ranks();
+        lock(&self.space).unshare();
+    }
+
     pub(crate) fn futex_table(&self) -> Table {
         Table { rank: 0, size: self.settings.size }
     }
@@ -345,6 +360,9 @@ impl Process {
         if self.settings.is_first_process() {
             image::if_away(|image| image.pass.waive());
             curfew::impose();
+            if job::table().has_failed.load(SeqCst) {
+                report::fail("one of its processes has lost its memory, or has found no room for it");
+            }
         }
         let Some(peers) = self.peers() else { return };
         let table = job::table();

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -118,7 +118,7 @@ pub(crate) struct Region {
     pub(crate) offset: usize,
 }
 
-fn mappings() -> io::Result<Vec<KernelMapping>> {
+pub(crate) fn mappings() -> io::Result<Vec<KernelMapping>> {
     read_mappings("/proc/thread-self/maps")
 }
 
@@ -184,6 +184,14 @@ pub(crate) fn open_maps(regions: impl Fn(Range<usize>) -> Vec<Region>) -> io::Re
         }
     }
     open_with(text.as_bytes())
+}
+
+/// Returns whether all threads of a process have exited, although it may not have been waited for.
+pub(crate) fn is_zombie(process: u32) -> bool {
+    /// The directory of the threads has two links, and one for each of them.
+    const LINKS_OF_ONE_THREAD: u64 = 3;
+    fs::read_link(format!("/proc/{process}/exe")).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        && fs::metadata(format!("/proc/{process}/task")).is_ok_and(|it| it.nlink() <= LINKS_OF_ONE_THREAD)
 }
 
 /// Returns how long the calling thread has waited for a CPU so far, or zero if the kernel does not say.

@@ -189,8 +189,12 @@ pub(crate) fn leave_job(kept: &[RawFd]) {
     LAUNCHER.0.store(NO_PIPE, SeqCst);
 }
 
+pub(crate) fn line(message: &str) -> String {
+    format!("{PREFIX}{message}\n")
+}
+
 pub(crate) fn say(message: &str) {
-    CONSOLE.write(&format!("{PREFIX}{message}\n"));
+    CONSOLE.write(&line(message));
 }
 
 /// Says something unless it has been said before.

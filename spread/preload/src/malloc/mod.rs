@@ -143,7 +143,7 @@ impl Heap {
         let forks = FORKS.load(SeqCst);
         let large_spare_bytes_max =
             memory_bytes() / SPARE_MEMORY_PARTS / threads.clone().sum::<usize>().max(1);
-        let sharing = Sharing { is_shared, large_spare_bytes_max };
+        let sharing = Sharing { is_shared, is_paged, large_spare_bytes_max };
         Self {
             // SAFETY: the addresses were mapped for this purpose.
             objects: unsafe { ThreadHeap::new(ADDRESSES.clone(), number, forks, sharing) },
@@ -296,6 +296,10 @@ fn is_shared() -> bool {
     sys::board().machine.is_memory_shared.load(Relaxed)
 }
 
+fn is_paged() -> bool {
+    sys::board().machine.is_memory_paged.load(Relaxed)
+}
+
 fn memory_bytes() -> usize {
     sys::board().machine.memory_bytes.load(Relaxed)
 }
@@ -432,7 +436,7 @@ unsafe extern "C" fn malloc_usable_size(object: *mut c_void) -> usize {
         }
     }
     let measure = |heap: &ThreadHeap| heap.usable_size(object as usize);
-    let sharing = Sharing { is_shared, large_spare_bytes_max: 0 };
+    let sharing = Sharing { is_shared, is_paged, large_spare_bytes_max: 0 };
     // SAFETY: the addresses were mapped for the heap. This view only reads, so it needs no number of its own.
     let size = with_heap(|heap| measure(&heap.objects))
         .unwrap_or_else(|| measure(&unsafe { ThreadHeap::new(ADDRESSES.clone(), 1, 0, sharing) }));

@@ -28,6 +28,14 @@ enum Kind {
     WriteFile,
     /// The kernel mixes large writes to a pipe or a stream socket anyway. A read returns only what it buffers.
     WriteStream,
+    /// A read with `MSG_WAITALL` returns more.
+    ReadStream,
+}
+
+impl Kind {
+    fn is_of_file(self) -> bool {
+        matches!(self, Self::ReadFile | Self::WriteFile)
+    }
 }
 
 #[derive(Debug)]
@@ -39,19 +47,38 @@ pub(crate) struct Bulk {
     bytes: usize,
     /// The position in the file, unless the call uses that of the descriptor.
     offset: Option<usize>,
+    /// The flags of a call for sockets.
+    message_flags: Option<usize>,
 }
 
 impl Bulk {
     /// Returns `None` for a transfer that is small or unusual.
     pub(crate) fn of(call: Call) -> Option<Self> {
-        let [file, address, count, fourth, fifth, sixth] = call.arguments;
+        let [file, mut address, mut count, fourth, fifth, sixth] = call.arguments;
+        let mut message_flags = None;
         let is_write = !matches!(
             call.number,
-            libc::SYS_read | libc::SYS_pread64 | libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2
+            libc::SYS_read
+                | libc::SYS_pread64
+                | libc::SYS_readv
+                | libc::SYS_preadv
+                | libc::SYS_preadv2
+                | libc::SYS_recvfrom
         );
         let (is_vector, offset) = match call.number {
             libc::SYS_read | libc::SYS_write => (false, None),
-            libc::SYS_sendto if fifth == 0 => (false, None),
+            libc::SYS_sendto | libc::SYS_recvfrom if fifth == 0 => {
+                message_flags = Some(fourth);
+                (false, None)
+            }
+            libc::SYS_sendmsg => {
+                message_flags = Some(count);
+                let [0, _, vector, pieces, _, 0] = memory::read::<[usize; 6]>(address).ok()? else {
+                    return None;
+                };
+                (address, count) = (vector, pieces);
+                (true, None)
+            }
             libc::SYS_pread64 | libc::SYS_pwrite64 => (false, Some(fourth)),
             libc::SYS_readv | libc::SYS_writev => (true, None),
             libc::SYS_preadv | libc::SYS_pwritev => (true, Some(fourth)),
@@ -75,13 +102,14 @@ impl Bulk {
             return None;
         }
         let kind = kind_of(file, is_write)?;
-        (call.number != libc::SYS_sendto || kind == Kind::WriteStream).then_some(Self {
-            call,
-            kind,
-            buffers,
-            bytes,
-            offset,
-        })
+        // Other flags concern the call as a whole.
+        let other_flags = message_flags.map(|flags| flags as i32 & !(libc::MSG_NOSIGNAL | libc::MSG_MORE));
+        let is_suitable = match (kind, other_flags) {
+            (Kind::ReadStream, flags) => flags == Some(libc::MSG_WAITALL),
+            (Kind::WriteStream, Some(flags)) => flags == 0,
+            (_, flags) => flags.is_none(),
+        };
+        is_suitable.then_some(Self { call, kind, buffers, bytes, offset, message_flags })
     }
 
     /// Returns whether the process must not move during the call.
@@ -103,7 +131,7 @@ impl Bulk {
         if self.kind == Kind::WriteFile && done == 0 && budget::has_room_for_copy(self.bytes) {
             return transfer(self.call, buffer);
         }
-        if self.kind != Kind::WriteStream {
+        if self.kind.is_of_file() {
             // Signals do not interrupt the transfers of files.
             cpu::block_signals().or_else(|errno| if done == 0 { Err(errno) } else { Ok(()) })?;
         }
@@ -148,16 +176,17 @@ impl Bulk {
     }
 
     fn make_step(&self, address: usize, bytes: usize, done: usize, buffer: &mut Buffer) -> Result<usize> {
-        let [file, _, _, flags, ..] = self.call.arguments;
+        let [file, ..] = self.call.arguments;
         let (number, last) = match (self.kind, self.offset) {
-            _ if self.call.number == libc::SYS_sendto => (libc::SYS_sendto, flags),
+            (Kind::ReadStream, _) => (libc::SYS_recvfrom, self.message_flags.unwrap_or(0)),
+            _ if let Some(flags) = self.message_flags => (libc::SYS_sendto, flags),
             (Kind::ReadFile, None) => (libc::SYS_read, 0),
             (Kind::ReadFile, Some(offset)) => (libc::SYS_pread64, offset + done),
             (_, None) => (libc::SYS_write, 0),
             (_, Some(offset)) => (libc::SYS_pwrite64, offset + done),
         };
         let call = Call::new(number, &[file, address, bytes, last]);
-        if self.kind == Kind::WriteStream {
+        if !self.kind.is_of_file() {
             return transfer(call, buffer);
         }
         let parameters = table::describe(&call).expect("the table has these calls");
@@ -185,7 +214,7 @@ fn kind_of(file: usize, is_write: bool) -> Option<Kind> {
         (true, false) => Some(Kind::ReadFile),
         (true, true) => Some(Kind::WriteFile),
         (false, true) => Some(Kind::WriteStream),
-        (false, false) => None,
+        (false, false) => Some(Kind::ReadStream),
     }
 }
 

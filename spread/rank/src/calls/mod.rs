@@ -38,7 +38,8 @@ pub(crate) fn is_transfer(call: &Call) -> bool {
         [libc::SYS_read, libc::SYS_pread64, libc::SYS_readv, libc::SYS_preadv, libc::SYS_preadv2];
     const WRITES: [i64; 5] =
         [libc::SYS_write, libc::SYS_pwrite64, libc::SYS_writev, libc::SYS_pwritev, libc::SYS_pwritev2];
-    READS.contains(&call.number) || WRITES.contains(&call.number) || call.number == libc::SYS_sendto
+    const OF_SOCKETS: [i64; 3] = [libc::SYS_sendto, libc::SYS_sendmsg, libc::SYS_recvfrom];
+    READS.contains(&call.number) || WRITES.contains(&call.number) || OF_SOCKETS.contains(&call.number)
 }
 
 /// Makes one of those calls. They are frequent and their data is large, so they reuse a buffer.

@@ -10,7 +10,7 @@ use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use super::paging::{Epoch, Fault};
-use super::{BUFFER_BYTES_MAX, Stage, image, inputs};
+use super::{BUFFER_BYTES_MAX, Period, image, inputs};
 use crate::cpu::Call;
 
 /// The kernel's limit on an argument of execve(2).
@@ -51,25 +51,25 @@ impl Miss {
 /// The state of the memory when an access begins.
 #[derive(Clone, Copy)]
 pub(crate) struct Circumstances {
-    stage: Stage,
+    period: Period,
     epoch: Epoch,
 }
 
 impl Circumstances {
     pub(crate) fn current() -> Self {
-        Self { stage: Stage::current(), epoch: Epoch::current() }
+        Self { period: Period::current(), epoch: Epoch::current() }
     }
 
     /// Takes a fault at an address. Returns true if that was not the program's fault, once the access can be
     /// repeated.
     pub(crate) fn excuse(self, address: usize, miss: Miss) -> bool {
         if miss.0 != 0 {
-            self.stage.check_page(miss.0);
+            self.period.check_page(miss.0);
             if self.epoch.resolve(Fault::new(miss.0 - miss.0 % PAGE_BYTES, miss.0 % PAGE_BYTES)) {
                 return true;
             }
         }
-        self.stage.await_interfering_move(address)
+        self.period.await_interfering_move(address)
     }
 }
 
@@ -134,6 +134,21 @@ pub(crate) fn copy_some(from: usize, to: usize, bytes: usize) -> usize {
     assert!(to.saturating_add(bytes) <= HOME_GATE, "the target is the program's");
     // SAFETY: no memory of this process lies below the gate.
     unsafe { copy(from, to, bytes) }
+}
+
+/// Gives pages of a writable mapping of a file among this process's own addresses new contents. It writes only
+/// those that differ, and stops at the end of the file.
+pub(crate) fn update_pages(address: usize, contents: &[u8]) {
+    let mut present = [0; PAGE_BYTES];
+    for (page, wanted) in (address..).step_by(PAGE_BYTES).zip(contents.chunks_exact(PAGE_BYTES)) {
+        if read_here(page, &mut present) < PAGE_BYTES {
+            return;
+        }
+        if present != wanted {
+            // SAFETY: the mapping holds the program's data, to which nothing in this process refers.
+            unsafe { copy(wanted.as_ptr() as usize, page, PAGE_BYTES) };
+        }
+    }
 }
 
 pub(crate) fn read_bytes(address: usize, bytes: &mut [u8]) -> Result<()> {

@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize};
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -24,7 +25,7 @@ use serde::Serialize;
 use super::Footprint;
 use crate::clocks::{self, SECOND, seconds};
 use crate::report::{self, Kept};
-use crate::{cpus, job};
+use crate::{cpus, job, procfs};
 
 /// A thread stops after this much CPU time.
 pub(crate) const TICK_NANOS: i64 = SECOND / 50;
@@ -44,6 +45,9 @@ const ACCOUNT_BYTES_MIN: usize = 8 << 20;
 const NO_ACCOUNT: usize = usize::MAX;
 /// A process asks the others for room whenever it has evicted about this much.
 pub(crate) const REQUEST_BYTES: usize = 2 << 20;
+/// Small processes pause when the room is overdrawn by this much, until it has not improved for this long.
+const OVERDRAFT_BYTES_MAX: i64 = 4 << 20;
+const GIVING_WAY_NANOS: i64 = SECOND / 20;
 /// After so many bytes of unknown effect, a reading settles that.
 const SUSPECTED_BYTES_MAX: usize = 4 << 20;
 
@@ -204,6 +208,14 @@ impl Ledger {
         self.next_reading.store(next_reading(now, slack), SeqCst);
     }
 
+    fn request_room(&self, resident_bytes: usize) {
+        if self.entries().iter().any(Entry::is_of_other_process) {
+            self.requester.store(std::process::id(), SeqCst);
+            self.requester_bytes.store(resident_bytes, SeqCst);
+            wake_reclaimers();
+        }
+    }
+
     fn entries(&self) -> &[Entry] {
         &self.accounts[..self.accounts_used.load(SeqCst).min(ACCOUNTS_MAX)]
     }
@@ -235,11 +247,16 @@ impl Ledger {
 }
 
 impl Entry {
+    fn is_of_other_process(&self) -> bool {
+        ![0, std::process::id()].contains(&self.process.load(SeqCst))
+    }
+
     /// Frees the entry of a process that has been killed.
     fn is_live(&self) -> bool {
         let id = self.process.load(SeqCst);
         let Some(process) = Pid::from_raw(id.cast_signed()) else { return false };
-        let is_gone = rustix::process::test_kill_process(process) == Err(Errno::SRCH);
+        let is_gone = id != std::process::id()
+            && (rustix::process::test_kill_process(process) == Err(Errno::SRCH) || procfs::is_zombie(id));
         if is_gone {
             // If this fails, another process has freed it.
             let _ = self.process.compare_exchange(id, 0, SeqCst, SeqCst);
@@ -269,6 +286,40 @@ pub(crate) fn room() -> i64 {
     let ledger = ledger();
     ledger.read_if_due();
     ledger.allowed_bytes.load(SeqCst) - ledger.taken_bytes.load(SeqCst)
+}
+
+/// Lets a small process wait a moment while the room is overdrawn and larger ones can still shrink. Many that start
+/// at once would otherwise use up the host's reserve. The others may be stopped, so the wait has an end.
+pub(crate) fn give_way() {
+    let ledger = ledger();
+    let is_large =
+        |entry: &Entry| entry.is_of_other_process() && entry.own_bytes.load(SeqCst) > 2 * ACCOUNT_BYTES_MIN;
+    let mut best = (i64::MIN, 0);
+    loop {
+        let (room, now) = (room(), clocks::now());
+        if room > best.0 {
+            best = (room, now);
+        }
+        if room > -OVERDRAFT_BYTES_MAX
+            || now - best.1 > GIVING_WAY_NANOS
+            || !ledger.entries().iter().any(is_large)
+        {
+            return;
+        }
+        ledger.request_room(0);
+        std::thread::sleep(Duration::from_nanos(READING_NANOS_MIN as u64));
+    }
+}
+
+/// Returns roughly how much the node of this host can keep.
+pub(crate) fn bytes_of_node() -> u64 {
+    let Some(gauge) = GAUGE.get() else { return u64::MAX };
+    let machine_bytes = || gauge.read_machine().map_or(u64::MAX, |reading| reading.limit_bytes);
+    let limit_bytes = gauge.cgroup_limit_bytes().unwrap_or_else(machine_bytes);
+    match ledger().share_bytes.load(SeqCst) {
+        0 => limit_bytes / 2,
+        share => share.cast_unsigned().min(limit_bytes / 4 * 3),
+    }
 }
 
 /// The private memory of a process.
@@ -317,18 +368,12 @@ impl Account {
 
     /// Notes that the process lacks room. Now and then, this asks the others to give up some of theirs.
     pub(crate) fn ask_for_room(&mut self, resident_bytes: usize, evicted_bytes: usize) {
-        let ledger = ledger();
         let (resident, evicted) = self.requested_at;
         if resident_bytes.abs_diff(resident) + (evicted_bytes - evicted) < REQUEST_BYTES {
             return;
         }
         self.requested_at = (resident_bytes, evicted_bytes);
-        let is_other = |entry: &Entry| ![0, std::process::id()].contains(&entry.process.load(SeqCst));
-        if ledger.entries().iter().any(is_other) {
-            ledger.requester.store(std::process::id(), SeqCst);
-            ledger.requester_bytes.store(resident_bytes, SeqCst);
-            wake_reclaimers();
-        }
+        ledger().request_room(resident_bytes);
     }
 }
 
@@ -377,10 +422,15 @@ impl Estimator {
             return None;
         }
         if self.sizes.is_none() {
-            self.sizes = Kept::new(&File::open("/proc/self/statm").ok()?).ok();
+            self.sizes = Kept::new(&File::open("/proc/thread-self/statm").ok()?).ok();
         }
         let mut text = [0; 128];
-        let length = self.sizes.as_ref()?.file().read_at(&mut text, 0).ok()?;
+        let length = self.sizes.as_ref()?.file().read_at(&mut text, 0).unwrap_or(0);
+        if length == 0 || text.starts_with(b"0 ") {
+            // The thread that has opened the file has exited.
+            self.sizes = None;
+            return None;
+        }
         let mut pages =
             str::from_utf8(&text[..length]).ok()?.split(' ').map(|word| word.parse::<usize>().ok());
         let (all, of_files) = (pages.nth(1)??, pages.next()??);
@@ -459,12 +509,8 @@ impl Stall {
         // A program that only fills its memory has not shown yet how it uses that.
         let is_fetching = traffic.0 - self.traffic.0 > (traffic.1 - self.traffic.1) / 2;
         let share = self.waited_nanos as f64 / (elapsed * self.threads_max.max(1)) as f64;
-        if is_fetching
-            && share > THRASHING_SHARE
-            && report::has_stderr_of_job()
-            && !ledger.has_noted_thrashing.swap(true, SeqCst)
-        {
-            report::say(&format!(
+        if is_fetching && share > THRASHING_SHARE && !ledger.has_noted_thrashing.swap(true, SeqCst) {
+            job::say(&format!(
                 "the program is thrashing: it spends {:.0} % of its time waiting for memory on other nodes; give this \
                  host more memory, or let the program work on less data at a time",
                 100.0 * share.min(1.0)

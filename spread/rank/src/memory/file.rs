@@ -107,6 +107,12 @@ impl ClusterFile {
         retry_on_intr(|| rustix::io::pread(&self.file, &mut *bytes, offset as u64))
     }
 
+    pub(super) fn read_exactly(&self, bytes: &mut [u8], offset: usize) {
+        if self.file.read_exact_at(bytes, offset as u64).is_err() {
+            fail_unavailable();
+        }
+    }
+
     pub(super) fn punch_hole(&self, offsets: Range<usize>) {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         retry_on_intr(|| {

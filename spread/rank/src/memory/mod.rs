@@ -28,8 +28,8 @@ use std::sync::{OnceLock, RwLock};
 
 pub(crate) use access::{
     Circumstances, Miss, claim_word, copy_some, end_of_mapping, exchange_here, read, read_bytes,
-    read_optional, read_some, read_text, read_texts, readable_bytes, recovery_from, update_word,
-    writable_bytes, write, write_optional,
+    read_optional, read_some, read_text, read_texts, readable_bytes, recovery_from, update_pages,
+    update_word, writable_bytes, write, write_optional,
 };
 pub(crate) use file::{ClusterFile, FileError, may_have_file_of};
 pub(crate) use footprint::Footprint;
@@ -60,49 +60,68 @@ pub(crate) const WRITABLE: i32 = libc::PROT_READ | libc::PROT_WRITE;
 const _: () = assert!(size_of::<Board>() <= FUTEX_TABLE_OFFSET);
 
 static SHARED: OnceLock<Shared> = OnceLock::new();
-/// This holds a [`Stage`]. It is not a field of [`Shared`], because signal handlers read it.
+/// This holds a [`Stage`], and above that counts its changes. It is not a field of [`Shared`], because signal handlers read it.
 static STAGE: AtomicU32 = AtomicU32::new(Stage::Private as u32);
 
 /// How much of the memory is in the file. A process goes through these in order, and a forked child starts
-/// over.
+/// over. One whose memory has to be paged returns from the last to the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Private,
     HeaderShared,
-    /// The program's memory is on its way, and any access to it can fault.
+    /// The program's memory is on its way in or out, and any access to it can fault.
     Moving,
     Shared,
 }
 
 impl Stage {
+    const ALL: [Self; 4] = [Self::Private, Self::HeaderShared, Self::Moving, Self::Shared];
+
     pub(crate) fn current() -> Self {
-        [Self::Private, Self::HeaderShared, Self::Moving, Self::Shared][STAGE.load(SeqCst) as usize]
+        Period::current().stage()
     }
 
+    /// Only one thread at a time changes the stage.
     fn enter(self) {
-        STAGE.store(self as u32, SeqCst);
-    }
-
-    /// Takes a missing page in an access that began in this stage. Ends the job if the daemon has failed to
-    /// supply it. In an earlier stage, the page was a private one.
-    pub(crate) fn check_page(self, address: usize) {
-        if self.has_on_cluster(address) {
-            fail_unavailable();
-        }
+        let count = Self::ALL.len() as u32;
+        STAGE.store((STAGE.load(SeqCst) / count + 1) * count + self as u32, SeqCst);
+        cpu::wake_all(&STAGE);
     }
 
     fn has_on_cluster(self, address: usize) -> bool {
         let needed = if HEADER.addresses.contains(&address) { Self::HeaderShared } else { Self::Shared };
         is_shareable(address) && self >= needed
     }
+}
 
-    /// Takes a fault in an access that began in this stage. If the move into the file may have caused it,
-    /// this waits for the end of the move and returns true. The caller then repeats the access.
+/// The time from one change of the stage to the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Period(u32);
+
+impl Period {
+    pub(crate) fn current() -> Self {
+        Self(STAGE.load(SeqCst))
+    }
+
+    fn stage(self) -> Stage {
+        Stage::ALL[self.0 as usize % Stage::ALL.len()]
+    }
+
+    /// Takes a missing page in an access that began in this period. Ends the job if the daemon has failed to
+    /// supply it.
+    pub(crate) fn check_page(self, address: usize) {
+        if self == Self::current() && self.stage().has_on_cluster(address) {
+            fail_unavailable();
+        }
+    }
+
+    /// Takes a fault in an access that began in this period. If a move into or out of the file may have caused
+    /// it, this waits for the end of the move and returns true. The caller then repeats the access.
     fn await_interfering_move(self, address: usize) -> bool {
-        if self == Self::Shared || Self::current() < Self::Moving || !is_shareable(address) {
+        if (self == Self::current() && self.stage() != Stage::Moving) || !is_shareable(address) {
             return false;
         }
-        cpu::wait_while(&STAGE, |stage| stage == Self::Moving as u32);
+        cpu::wait_while(&STAGE, |word| Self(word).stage() == Stage::Moving);
         true
     }
 }
@@ -272,7 +291,7 @@ impl Shared {
     ///
     /// `empty` must take each mapping away and only then [`store`](Self::store) its contents, so that no
     /// store is lost. The file is then mapped without access, which `open` must grant. A thread thus either
-    /// finds its data or faults, and [repeats the access](Stage::await_interfering_move) when this returns.
+    /// finds its data or faults, and [repeats the access](Period::await_interfering_move) when this returns.
     /// An error means that nothing has changed.
     pub(crate) fn share_program<T>(&self, empty: impl FnOnce() -> T, open: impl FnOnce(&T)) -> Result<T> {
         assert_eq!(Stage::current(), Stage::HeaderShared);
@@ -285,8 +304,31 @@ impl Shared {
         open(&contents);
         Stage::Shared.enter();
         board().machine.is_memory_shared.store(true, SeqCst);
-        cpu::wake_all(&STAGE);
         Ok(contents)
+    }
+
+    /// Does the reverse. `refill` finds nothing mapped, and must not grant an access before the data is there.
+    pub(crate) fn unshare_program(&self, refill: impl FnOnce()) {
+        assert_eq!(Stage::current(), Stage::Shared);
+        Stage::Moving.enter();
+        for part in self.program_parts() {
+            // SAFETY: every access to these addresses survives a fault.
+            unsafe { scifs_client::raw::unmap(part.addresses.start) }.or_fail("unmap the program's memory");
+        }
+        refill();
+        board().machine.is_memory_shared.store(false, SeqCst);
+        Stage::HeaderShared.enter();
+    }
+
+    /// Reads shared pages from the file.
+    pub(crate) fn load(&self, address: usize, bytes: &mut [u8]) {
+        let offset = self.offset_of(address).expect("the address can be shared");
+        self.with_file(|file| file.read_exactly(bytes, offset));
+    }
+
+    /// Returns how much of the file has memory, on all nodes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.with_file(|file| rustix::fs::fstat(file)).map_or(0, |status| status.st_blocks as u64 * 512)
     }
 
     /// Writes private pages into a hole of the file, where they will have the address `target`. Stops at the

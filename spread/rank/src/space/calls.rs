@@ -68,7 +68,7 @@ impl Mapping {
     }
 
     /// Maps private memory that can later move into the shared file. It drops the flags that could not follow.
-    fn make_private(&self, range: &Range<usize>) -> Result<()> {
+    pub(super) fn make_private(&self, range: &Range<usize>) -> Result<()> {
         let kept = self.flags & (libc::MAP_ANONYMOUS | libc::MAP_STACK);
         // A program may reserve more than this machine has, because the cluster may come to hold it.
         let flags = kept | libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;

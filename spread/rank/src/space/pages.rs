@@ -175,6 +175,37 @@ impl Pages {
         Ok(self.withheld_on_fork)
     }
 
+    /// Returns the parts of a range that are no copies of files.
+    pub(super) fn anonymous(&self, range: &Range<usize>) -> Vec<Range<usize>> {
+        self.copies.gaps(range).collect()
+    }
+
+    /// Puts the mappings of the files in the places of their copies, without access. The shared file is no longer
+    /// mapped. Only the pages that differ take memory.
+    pub(super) fn restore_originals(&self) -> Result<()> {
+        let protect = |range: &Range<usize>, protection: i32| {
+            Call::new(libc::SYS_mprotect, &[range.start, range.len(), protection as usize]).make()
+        };
+        for (copy, source) in self.copies.iter() {
+            let original = source.original_of(copy);
+            protect(&original, WRITABLE)?;
+            for offset in (0..copy.len()).step_by(COPY_STEP_BYTES) {
+                let mut contents = vec![0; COPY_STEP_BYTES.min(copy.len() - offset)];
+                memory::shared().load(copy.start + offset, &mut contents);
+                memory::update_pages(original.start + offset, &contents);
+            }
+            protect(&original, libc::PROT_NONE)?;
+            move_mapping(&original, copy.start)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ranges that a fork treats specially, each with the advice that says so.
+    pub(super) fn advice_on_forks(&self) -> impl Iterator<Item = (Range<usize>, i32)> {
+        let withheld = self.withheld_on_fork.iter().map(|range| (range.clone(), libc::MADV_DONTFORK));
+        withheld.chain(self.wiped_on_fork.iter().map(|range| (range.clone(), libc::MADV_WIPEONFORK)))
+    }
+
     /// Lets this rank read and write a range during an action. The other ranks need not know.
     fn with_access<T>(&self, range: &Range<usize>, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut parts = self.protections(range);

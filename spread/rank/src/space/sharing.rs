@@ -1,4 +1,4 @@
-//! Moves a process's private mappings into the shared file, and back in a forked child.
+//! Moves a process's private mappings into the shared file, and back in a forked child or for paging.
 //!
 //! Until then the kernel is the only bookkeeper, so this starts from its list of the mappings.
 
@@ -7,13 +7,17 @@ use std::ops::Range;
 
 use rustix::process::Resource;
 
-use super::Space;
 use super::layout::{Area, areas};
 use super::pages::{Original, Pages};
+use super::{Mapping, Space};
+use crate::cpu::Call;
 use crate::memory::page_map::PageMap;
 use crate::memory::{self, EXTENT_BYTES, FileError, paging};
 use crate::procfs::{self, KernelMapping};
 use crate::report::OrFail;
+
+/// The shared file is freed in such steps while its data becomes private again.
+const REFILL_STEP_BYTES: usize = 16 << 20;
 
 /// Why the memory stays private. Nothing has changed then.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +66,42 @@ impl Space {
         let empty =
             || paging::hand_over_window(take_mappings, |source, target| _ = shared.store(source, target));
         self.pages = Some(shared.share_program(empty, Pages::apply_protections).map_err(io::Error::from)?);
+        Ok(())
+    }
+
+    /// Moves the memory back, while threads may be running. The process must be watched, and must have no workers.
+    pub(crate) fn unshare(&mut self) {
+        let Some(pages) = self.pages.take() else { return };
+        memory::shared().unshare_program(|| self.refill(&pages).or_fail("make the memory private again"));
+    }
+
+    fn refill(&mut self, pages: &Pages) -> rustix::io::Result<()> {
+        let shared = memory::shared();
+        pages.restore_originals()?;
+        for addresses in shared.program_addresses() {
+            let mut freed = addresses.start;
+            for range in pages.anonymous(&addresses) {
+                Mapping::anonymous(range.len(), libc::PROT_NONE).make_private(&range)?;
+                let mut next = range.start;
+                while let Some(data) = shared.next_data(next..range.end)? {
+                    next = data.end.min(data.start + REFILL_STEP_BYTES);
+                    paging::insert(data.start..next, |address, bytes| shared.load(address, bytes));
+                    // The cluster may have no room for both copies.
+                    if next - freed >= REFILL_STEP_BYTES {
+                        shared.zero(freed..next);
+                        freed = next;
+                    }
+                }
+            }
+            shared.zero(freed..addresses.end);
+        }
+        pages.apply_protections();
+        for (range, advice) in pages.advice_on_forks() {
+            paging::change(Call::new(libc::SYS_madvise, &[range.start, range.len(), advice as usize]))?;
+        }
+        for range in self.layout.unused(&shared.window()) {
+            self.unmap(range)?;
+        }
         Ok(())
     }
 

@@ -79,7 +79,12 @@ impl Thread {
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
             | SYS_shmat => self.change_space(request, |space| space.perform(request)),
-            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::may_be_absent(first) => request.make(),
+            SYS_mlock | SYS_mlock2 | SYS_munlock
+                if !memory::is_shareable(first)
+                    && !paging::has_outlier(&(first..first.saturating_add(second))) =>
+            {
+                request.make()
+            }
             SYS_mlock | SYS_mlock2 | SYS_mlockall => {
                 report::warn("mlock has no effect: pages can still move to other nodes and their disks");
                 Ok(0)
@@ -99,9 +104,9 @@ impl Thread {
             }
 
             // Programs such as xz go on without a sandbox that the kernel lacks.
-            SYS_landlock_create_ruleset | SYS_landlock_restrict_self if process.settings.size > 1 => {
+            SYS_landlock_create_ruleset | SYS_landlock_restrict_self => {
                 report::warn(
-                    "the program runs without its Landlock sandbox, which could not hold on all ranks",
+                    "the program runs without its Landlock sandbox, which would cut it off from the other nodes",
                 );
                 Err(Errno::NOSYS)
             }

@@ -149,6 +149,17 @@ impl Frames {
         true
     }
 
+    pub(super) fn release_spares(&mut self) {
+        while self.release_spare() {}
+    }
+
+    /// Watches mappings of the program. The kernel would clear a huge page for a fault there, and then discard it.
+    pub(super) fn watch(&self, range: &Range<usize>) -> Result<()> {
+        // This fails if the kernel has no huge pages at all.
+        let _ = advise(range, libc::MADV_NOHUGEPAGE);
+        self.userfault.watch(range)
+    }
+
     /// Puts the contents of a frame at the program's addresses. A store to moved pages could precede their
     /// protection, so they are copied unless the caller `is_alone`.
     pub(super) fn attach(

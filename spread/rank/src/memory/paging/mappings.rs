@@ -43,7 +43,7 @@ impl Pager {
                 Inheritance { is_withheld: mapping.is_withheld_on_fork, is_wiped: mapping.is_wiped_on_fork };
             for addresses in pageable.overlapping(&mapping.addresses) {
                 let part = overlap(&mapping.addresses, addresses);
-                self.frames.userfault.watch(&part)?;
+                self.frames.watch(&part)?;
                 self.watched.insert(part.clone(), inheritance);
                 watched.insert(part);
             }
@@ -63,7 +63,7 @@ impl Pager {
     }
 
     fn watch(&mut self, range: Range<usize>, inheritance: Inheritance) {
-        self.frames.userfault.watch(&range).or_fail("watch a mapping; raise vm.max_map_count");
+        self.frames.watch(&range).or_fail("watch a mapping; raise vm.max_map_count");
         self.watched.insert(range, inheritance);
     }
 
@@ -101,11 +101,12 @@ impl Pager {
             libc::SYS_madvise => self.advise(call, range, third as i32),
             libc::SYS_munmap => {
                 self.isolate(&range);
+                self.salvage(&range);
                 call.make().inspect(|_| self.remove(range))
             }
             _ => {
                 self.isolate(&range);
-                let range = pages(call.make()?, bytes);
+                let range = pages(self.replace(call, flags as i32 & libc::MAP_FIXED != 0, &range)?, bytes);
                 self.remove(range.clone());
                 if is_pageable_mapping(flags as i32) {
                     self.watch(range.clone(), Inheritance::default());
@@ -115,6 +116,21 @@ impl Pager {
         }
     }
 
+    /// Makes a call that may put a mapping in the place of others. The kernel can remove those and then fail.
+    fn replace(&mut self, call: Call, is_fixed: bool, target: &Range<usize>) -> Result<usize> {
+        let result = call.make();
+        if result.is_err() && is_fixed && self.watched.overlaps(target) {
+            let mappings = procfs::mappings().or_fail("list the mappings");
+            let anonymous = mappings.into_iter().filter(|mapping| mapping.is_anonymous);
+            let remaining: RangeSet<_> = anonymous.map(|mapping| mapping.addresses).collect();
+            for gone in remaining.gaps(target) {
+                self.isolate(&gone);
+                self.remove(gone);
+            }
+        }
+        result
+    }
+
     fn remove(&mut self, range: Range<usize>) {
         if !range.is_empty() {
             self.forget(&range);
@@ -122,10 +138,13 @@ impl Pager {
         }
     }
 
-    fn advise(&mut self, call: Call, range: Range<usize>, advice: i32) -> Result<usize> {
+    fn advise(&mut self, mut call: Call, range: Range<usize>, advice: i32) -> Result<usize> {
         let discards = matches!(advice, libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED | libc::MADV_FREE);
         if discards {
             self.isolate(&range);
+            self.salvage(&range);
+        } else if advice == libc::MADV_HUGEPAGE && self.watched.overlaps(&range) {
+            call.arguments[2] = libc::MADV_NOHUGEPAGE as usize;
         }
         let result = call.make();
         let mut parts = self.watched_in(&range);
@@ -168,10 +187,10 @@ impl Pager {
         let kept = old.start..old.start + old.len().min(new_bytes);
         self.isolate(&old);
         self.isolate(&kept);
-        if flags as i32 & libc::MREMAP_FIXED != 0 {
-            self.isolate(&pages(target, new_bytes));
-        }
-        let new = pages(call.make()?, new_bytes);
+        let is_fixed = flags as i32 & libc::MREMAP_FIXED != 0;
+        let target = pages(target, if is_fixed { new_bytes } else { 0 });
+        self.isolate(&target);
+        let new = pages(self.replace(call, is_fixed, &target)?, new_bytes);
         let moved = |address: usize| address - old.start + new.start;
         let parts = self.watched_in(&kept);
         self.remove(kept.end..old.end);
@@ -215,7 +234,7 @@ impl Pager {
         if self.units.totals().far > 0 {
             self.store_mapped_units();
         }
-        while self.frames.release_spare() {}
+        self.frames.release_spares();
         self.account.publish(self.holding());
         self.store.bequeath()
     }
@@ -243,7 +262,7 @@ impl Pager {
         std::mem::forget(std::mem::replace(&mut self.frames, frames));
         for start in self.units.select(&EVERYWHERE, Unit::is_mapped) {
             let unit = self.units.take(start);
-            self.units.put(start, Unit { place: Place::Mapped(Sharing::Inherited), ..unit });
+            self.units.put(start, Unit { place: Place::Mapped(Sharing::Inherited), is_kept: false, ..unit });
         }
         self.account = Default::default();
         self.inherited_far_bytes = self.units.totals().far;
@@ -268,7 +287,7 @@ impl Pager {
         loop {
             let next: Vec<_> = far.by_ref().take(BATCH_UNITS).collect();
             for start in &next {
-                self.fetch(*start);
+                self.fetch(*start, false);
             }
             self.store.flush();
             for start in parked {

@@ -167,11 +167,17 @@ pub(crate) fn review_now() {
         pager.collect();
         pager.reclaim(0);
     }
-    let is_large = pager.units.totals().resident() > 2 * RESIDENT_BYTES_MIN;
+    if state.stall.nanos_since_last() > IDLE_NANOS {
+        pager.frames.release_spares();
+    }
+    pager.store.trim();
+    let is_large = pager.units.totals().resident() + pager.frames.spare_bytes() > 2 * RESIDENT_BYTES_MIN;
     state.notify_waiters();
     drop(guard);
     if is_large {
         reclaimer::start();
+    } else {
+        budget::give_way();
     }
 }
 
@@ -297,11 +303,34 @@ pub(crate) fn hand_over_window<T>(
         for addresses in super::shared().program_addresses() {
             pager.hand_over(addresses, &store);
         }
-        while pager.frames.release_spare() {}
+        pager.frames.release_spares();
         pager.account.publish(pager.holding());
     }
     state.notify_waiters();
     result
+}
+
+/// Begins the watch whatever the budget is. Returns false if that is not possible now.
+pub(crate) fn insist_on_watch() -> bool {
+    let mut state = lock(&STATE);
+    if state.pager.is_none() && state.vforks == 0 && !state.is_forbidden {
+        state.begin_watch();
+    }
+    state.pager.is_some()
+}
+
+/// Gives contents to untouched pages of a watched mapping, whatever their protection. `fill` gets the address of
+/// each piece, and must not access the program's memory.
+pub(crate) fn insert(range: Range<usize>, fill: impl Fn(usize, &mut [u8])) {
+    for piece in super::aligned_pieces(range, UNIT_BYTES) {
+        let mut state = lock(&STATE);
+        state
+            .pager
+            .as_mut()
+            .expect("the process is watched")
+            .insert(piece.clone(), |bytes| fill(piece.start, bytes));
+        state.notify_waiters();
+    }
 }
 
 /// Keeps the pager as it is during a fork.
@@ -314,6 +343,10 @@ pub(crate) struct Fork {
 
 impl Fork {
     pub(crate) fn prepare() -> Result<Self> {
+        if vfork::is_child() {
+            report::warn("the child of a vfork cannot fork while memory is short; let it call exec");
+            return Err(Errno::NOMEM);
+        }
         let reclaimer = reclaimer::ForkLock::take();
         let mut state = lock(&STATE);
         state.estimator.prepare_fork();

@@ -28,7 +28,9 @@ const READY_BYTES_MAX: usize = 16 * UNIT_BYTES;
 const LEAVING_BYTES_MAX: usize = 32 * UNIT_BYTES;
 /// A first touch gets only its own page, unless so much beside it is in use. It then gets the whole block.
 const DENSE_BYTES_MIN: usize = 8 * PAGE_BYTES;
-/// Pinned and unreadable units are passed over, but not for ever.
+/// Threads that fault at once may wait for one such part of it, or they would evict each other's units unused.
+const AWAITED_PARTS: usize = 4;
+/// No fault takes more steps towards eviction than this.
 const ATTEMPTS_MAX: usize = 1024;
 
 /// What a forked child gets of a mapping.
@@ -75,7 +77,8 @@ impl Pager {
 
     pub(super) fn holding(&self) -> Holding {
         let totals = self.units.totals();
-        let own_bytes = totals.active + totals.scanned - totals.inherited + self.frames.populated_bytes();
+        let own_bytes =
+            totals.active + totals.scanned + totals.fixed - totals.inherited + self.frames.populated_bytes();
         Holding {
             own_bytes,
             resident_bytes: totals.resident(),
@@ -92,9 +95,9 @@ impl Pager {
     /// Returns whether the process may allocate so much more. One that is small, or that has outlived its
     /// cluster, has no choice.
     fn may_grow(&mut self, bytes: usize) -> bool {
-        self.room() >= bytes as i64
-            || self.units.totals().resident() <= RESIDENT_BYTES_MIN
-            || curfew::has_begun()
+        let totals = self.units.totals();
+        let is_small = totals.resident() + totals.in_transit() < RESIDENT_BYTES_MIN;
+        self.room() >= bytes as i64 || is_small || curfew::has_begun()
     }
 
     /// Returns whether a frame can be taken now, without any eviction.
@@ -208,10 +211,12 @@ impl Pager {
         let place =
             |pager: &Self| matches!(pager.units.find(start), Some((_, Unit { place: Place::Far, .. })));
         if place(self) {
-            if !self.make_frame() {
+            let totals = self.units.totals();
+            let is_crowded = totals.awaited > totals.resident() / AWAITED_PARTS && !self.store.is_idle();
+            if is_crowded || !self.make_frame() {
                 return false;
             }
-            self.fetch(start);
+            self.fetch(start, true);
             self.store.flush();
         }
         let is_streaming = *attempt.is_streaming.get_or_insert_with(|| self.read_ahead(fault.address));
@@ -220,6 +225,7 @@ impl Pager {
         }
         let mut unit = self.units.take(start);
         let range = start..start + unit.bytes;
+        unit.is_kept = false;
         let Place::Parked(frame) = std::mem::replace(&mut unit.place, Place::Mapped(Sharing::Own)) else {
             unreachable!("the unit is parked")
         };
@@ -242,12 +248,12 @@ impl Pager {
         true
     }
 
-    pub(super) fn fetch(&mut self, start: usize) {
+    pub(super) fn fetch(&mut self, start: usize, is_awaited: bool) {
         let unit = self.units.take(start);
         let backing = unit.backing.as_ref().expect("a far unit is stored");
         self.store.read(start, self.frames.take(backing.stored_bytes()), backing);
         budget::note_fetch(backing.stored_bytes());
-        self.units.put(start, Unit { place: Place::Arriving, ..unit });
+        self.units.put(start, Unit { place: Place::Arriving, is_kept: is_awaited, ..unit });
     }
 
     /// Returns whether a fault belongs to a stream.
@@ -260,7 +266,7 @@ impl Pager {
                 self.units.select(&block_of(block * UNIT_BYTES), |unit| matches!(unit.place, Place::Far))
             {
                 if self.has_frame() {
-                    self.fetch(start);
+                    self.fetch(start, false);
                 }
             }
         }
@@ -312,6 +318,22 @@ impl Pager {
         }
     }
 
+    /// Adds a unit to a watched mapping that has nothing there, without mapping it.
+    pub(super) fn insert(&mut self, range: Range<usize>, fill: impl FnOnce(&mut [u8])) {
+        while !self.make_frame() {
+            self.await_store();
+        }
+        let mut frame = self.frames.take(range.len());
+        self.frames.shorten(&mut frame, range.len());
+        fill(frame.bytes(range.len()));
+        self.units.put_last(
+            range.start,
+            Unit { place: Place::Parked(frame), ..Unit::dirty(range.len(), Sharing::Own) },
+        );
+        self.collect();
+        self.reclaim(self.ready_bytes());
+    }
+
     /// Waits for the store without letting other threads in.
     pub(super) fn await_store(&mut self) {
         self.store.flush();
@@ -338,9 +360,7 @@ impl Pager {
     pub(super) fn reclaim(&mut self, wanted_bytes: usize) -> bool {
         let before = self.evictions;
         for _ in 0..ATTEMPTS_MAX {
-            while (self.room() < 0 || self.frames.spare_bytes() > 2 * READY_BYTES_MAX)
-                && self.frames.release_spare()
-            {}
+            while self.room() < 0 && self.frames.release_spare() {}
             let totals = self.units.totals();
             let expected = self.room().saturating_add((self.frames.spare_bytes() + totals.leaving) as i64);
             if expected >= wanted_bytes as i64 || curfew::has_begun() {
@@ -377,15 +397,22 @@ impl Pager {
         }
     }
 
-    /// Returns false if the unit has to stay mapped. It goes to the end of its queue then.
+    /// Returns false if the unit has to stay mapped. Of a pinned one, only that page is kept from then on.
     fn park(&mut self, start: usize) -> bool {
-        let mut unit = self.take_counting_copies(start);
-        let range = start..start + unit.bytes;
-        let frame = if pins::overlap(&range) { None } else { self.frames.detach(range) };
-        let is_parked = frame.is_some();
-        if let Some(frame) = frame {
-            unit.place = Place::Parked(frame);
+        let range = start..start + self.units.find(start).expect("the unit is queued").1.bytes;
+        if let Some(page) = pins::first_in(&range) {
+            self.units.split_at(page);
+            self.units.split_at(page + PAGE_BYTES);
+            let unit = self.units.take(page);
+            self.units.put(page, Unit { is_kept: true, ..unit });
+            return false;
         }
+        let mut unit = self.take_counting_copies(start);
+        match self.frames.detach(range) {
+            Some(frame) => unit.place = Place::Parked(frame),
+            None => unit.is_kept = true,
+        }
+        let is_parked = !unit.is_kept;
         self.units.put_last(start, unit);
         is_parked
     }
@@ -397,7 +424,7 @@ impl Pager {
         let is_dropped = unit.is_mapped()
             && unit.backing.is_some()
             && (unit.is_shared() || !self.frames.userfault.can_move)
-            && !pins::overlap(&range);
+            && pins::first_in(&range).is_none();
         if is_dropped {
             frames::discard(&range);
         } else if unit.is_mapped() && !self.park(start) {
@@ -429,6 +456,7 @@ impl Pager {
     /// Maps a parked unit without counting that as a use.
     pub(super) fn unpark(&mut self, start: usize) {
         let mut unit = self.units.take(start);
+        unit.is_kept = false;
         match std::mem::replace(&mut unit.place, Place::Mapped(Sharing::Own)) {
             Place::Parked(frame) => {
                 self.frames.attach(frame, start..start + unit.bytes, unit.backing.is_some(), false)
@@ -436,6 +464,19 @@ impl Pager {
             _ => unreachable!("the unit is parked"),
         }
         self.units.put(start, unit);
+    }
+
+    /// Takes the memory of the units within a range that is about to be discarded. A process that pages will need it
+    /// again soon, and moving pages costs a fraction of allocating them.
+    pub(super) fn salvage(&mut self, range: &Range<usize>) {
+        if self.store.has_file() && self.frames.userfault.can_move {
+            for start in self
+                .units
+                .select(range, |unit| unit.is_mapped() && !unit.is_shared() && unit.bytes == UNIT_BYTES)
+            {
+                self.park(start);
+            }
+        }
     }
 
     /// Drops the units within a range, which must be [isolated](Self::isolate).
@@ -447,7 +488,9 @@ impl Pager {
                 self.frames.give_back(frame);
             }
         }
-        while self.frames.spare_bytes() > READY_BYTES_MAX && self.frames.release_spare() {}
+        if !self.store.has_file() {
+            self.frames.release_spares();
+        }
         self.store.trim();
     }
 

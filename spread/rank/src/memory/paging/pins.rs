@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 
+use scifs_spread_abi::PAGE_BYTES;
+
 use crate::lock;
 
 /// The number of pins of each address, by whether the kernel writes there. It changes only under the pager's lock.
@@ -24,7 +26,13 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let _state = lock(&super::STATE);
+        let mut state = lock(&super::STATE);
+        if let Some(pager) = &mut state.pager
+            && let Some((start, unit)) = pager.units.find(self.0.0)
+            && unit.is_mapped()
+        {
+            pager.units.let_go(start);
+        }
         let mut pins = lock(&PINS);
         match pins.get_mut(&self.0) {
             Some(count @ 2..) => *count -= 1,
@@ -33,8 +41,11 @@ impl Drop for Pin {
     }
 }
 
-pub(super) fn overlap(range: &Range<usize>) -> bool {
-    lock(&PINS).range((range.start, false)..(range.end, false)).next().is_some()
+/// Returns the first pinned page of a range.
+pub(super) fn first_in(range: &Range<usize>) -> Option<usize> {
+    let pins = lock(&PINS);
+    let ((address, _), _) = pins.range((range.start, false)..(range.end, false)).next()?;
+    Some(address - address % PAGE_BYTES)
 }
 
 pub(super) fn is_written(range: &Range<usize>) -> bool {

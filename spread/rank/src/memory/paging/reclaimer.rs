@@ -85,6 +85,7 @@ fn give_up_memory() {
         return;
     }
     let Some(pager) = &mut state.pager else { return };
+    pager.frames.release_spares();
     let resident = pager.units.totals().resident();
     let floor = RESIDENT_BYTES_MIN.max(if is_idle() { 0 } else { budget::requester_bytes() + STEP_BYTES });
     let target = resident.saturating_sub(STEP_BYTES).max(floor);
@@ -96,7 +97,7 @@ fn give_up_memory() {
     }
     if pager.units.totals().resident() < resident {
         pager.drain();
-        while pager.frames.release_spare() {}
+        pager.frames.release_spares();
         pager.account.publish(pager.holding());
     }
     state.notify_waiters();

@@ -39,6 +39,8 @@ pub(super) struct Unit {
     pub(super) place: Place,
     /// Where a node has the present contents. A unit without that is *dirty*.
     pub(super) backing: Option<Backing>,
+    /// It is in no queue, because the kernel needs it, it cannot be read, or a thread is about to map it.
+    pub(super) is_kept: bool,
     /// The position in its queue.
     pub(super) turn: u64,
     /// The number of evictions before its last one, if it has not been mapped since.
@@ -47,7 +49,14 @@ pub(super) struct Unit {
 
 impl Unit {
     pub(super) fn dirty(bytes: usize, sharing: Sharing) -> Self {
-        Self { bytes, place: Place::Mapped(sharing), backing: None, turn: 0, evicted_at: None }
+        Self {
+            bytes,
+            place: Place::Mapped(sharing),
+            backing: None,
+            is_kept: false,
+            turn: 0,
+            evicted_at: None,
+        }
     }
 
     pub(super) fn is_mapped(&self) -> bool {
@@ -65,6 +74,7 @@ impl Unit {
 
     fn queue(&self) -> Option<Queue> {
         match self.place {
+            _ if self.is_kept => None,
             Place::Mapped(_) => Some(Queue::Active),
             Place::Scanned => Some(Queue::Scanned),
             Place::Parked(_) => Some(Queue::Parked),
@@ -89,22 +99,32 @@ pub(super) struct Totals {
     pub(super) leaving: usize,
     pub(super) arriving: usize,
     pub(super) far: usize,
+    /// The kept units that are mapped, and those that threads are waiting for.
+    pub(super) fixed: usize,
+    pub(super) awaited: usize,
     /// These are parts of the above.
     pub(super) inherited: usize,
     pub(super) clean_and_resident: usize,
 }
 
 impl Totals {
+    /// Returns what could be evicted.
     pub(super) fn resident(&self) -> usize {
         self.active + self.scanned + self.parked
     }
 
+    pub(super) fn in_transit(&self) -> usize {
+        self.leaving + self.arriving + self.awaited
+    }
+
     pub(super) fn all(&self) -> usize {
-        self.resident() + self.leaving + self.arriving + self.far
+        self.resident() + self.in_transit() + self.fixed + self.far
     }
 
     fn change(&mut self, unit: &Unit, change: impl Fn(&mut usize)) {
         change(match unit.place {
+            _ if unit.is_kept && unit.is_mapped() => &mut self.fixed,
+            _ if unit.is_kept => &mut self.awaited,
             Place::Mapped(_) => &mut self.active,
             Place::Scanned => &mut self.scanned,
             Place::Parked(_) => &mut self.parked,
@@ -185,11 +205,18 @@ impl Units {
         self.put(start, Unit { turn: self.turns, ..unit });
     }
 
+    /// Puts a unit that has been kept back into its queue.
+    pub(super) fn let_go(&mut self, start: usize) {
+        let unit = self.take(start);
+        self.put_last(start, Unit { is_kept: false, ..unit });
+    }
+
     /// Adds writable pages, and joins them with such neighbours in their block.
     pub(super) fn put_writable(&mut self, mut range: Range<usize>) {
         let block = block_of(range.start);
         while let Some((start, unit)) = self.find(range.start - 1)
             && unit.is_writable()
+            && !unit.is_kept
             && block.start <= start
             && range.end <= block.end
         {
@@ -198,6 +225,7 @@ impl Units {
         }
         while let Some((start, unit)) = self.find(range.end)
             && unit.is_writable()
+            && !unit.is_kept
             && start + unit.bytes <= block.end
         {
             range.end += self.take(start).bytes;

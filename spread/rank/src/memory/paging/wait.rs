@@ -72,7 +72,9 @@ impl State {
 pub(super) fn for_store(mut state: MutexGuard<'static, State>) -> MutexGuard<'static, State> {
     let mut interests = state.pager.as_ref().map(|pager| pager.store.interests()).unwrap_or_default();
     if interests.is_empty() {
-        return state;
+        // Other threads may have to map their units first.
+        drop(state);
+        return lock(&STATE);
     }
     if state.waiters.poll.is_some() {
         return POLL_ENDED.wait(state).unwrap_or_else(PoisonError::into_inner);

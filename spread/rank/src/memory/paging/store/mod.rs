@@ -16,6 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use lane::Lane;
@@ -40,6 +41,8 @@ const LIST_LIFETIME: Duration = Duration::from_secs(1);
 const FULL_PATIENCE: Duration = Duration::from_secs(4);
 /// A node that stays a member but cannot be reached for this long is behind a firewall.
 const REACH_PATIENCE: Duration = Duration::from_secs(60);
+/// Asking whether children are gone takes a system call for each group of forks.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of the ancestors that had a file when a file was created.
@@ -145,6 +148,7 @@ pub(super) struct Store {
     /// The depth of this process's own file, which is created by the first write.
     depth: Depth,
     slots: Slots,
+    recovered_at: Option<Instant>,
     writes: u64,
     forks: u64,
     nodes: Nodes,
@@ -175,6 +179,7 @@ fn fail_lost(problem: impl std::fmt::Display) -> ! {
 
 impl FarFile {
     fn create() -> Self {
+        memory::board().machine.is_memory_paged.store(true, SeqCst);
         let (path, _) = job::name_memory_file();
         let file = ClusterFile::create(path.clone(), memory::shared().bytes());
         // The end of the job frees the memory if this fails.
@@ -426,6 +431,10 @@ impl Store {
 
     /// Returns memory to the cluster if the process has freed much.
     pub(super) fn trim(&mut self) {
+        if self.recovered_at.is_none_or(|time| time.elapsed() > RECOVERY_INTERVAL) {
+            self.recovered_at = Some(Instant::now());
+            self.slots.recover(has_heirs);
+        }
         for hole in self.slots.trim() {
             self.files[&self.depth].file.punch_hole(hole);
         }
