@@ -12,6 +12,7 @@
 #include <stdatomic.h>
 #include <stdint.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/uio.h>
 
 enum { WORDS = PAGE / sizeof(uint64_t), WRITABLE = PROT_READ | PROT_WRITE, THREADS = 4, REGIONS = 3 };
@@ -360,6 +361,13 @@ static void one_call_transfers_all_of_the_memory(void) {
         check_page(page, mix(6 + index));
     }
     CHECK(wait_for_child(child) == 0 && fclose(stream) == 0 && close(ends[1]) == 0);
+
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0);
+    child = fork();
+    if (child == 0) _exit(sendmsg(ends[1], &(struct msghdr){.msg_iov = halves, .msg_iovlen = 2}, 0) != bytes);
+    memset(pages, 1, bytes);
+    CHECK(recv(ends[0], pages, bytes, MSG_WAITALL) == bytes && wait_for_child(child) == 0);
+    CHECK(close(ends[0]) == 0 && close(ends[1]) == 0);
     check_and_unmap(pages, 6);
 }
 
@@ -461,6 +469,81 @@ static void threads_spread_afterwards(void) {
     CHECK(pthread_join(thread, NULL) == 0);
 }
 
+static atomic_bool has_left, is_told;
+
+static void *compute_until_one_has_left(void *) {
+    for (pid_t home = getpid(); !has_left; compute_briefly()) {
+        if (local_pid() != home) has_left = true;
+    }
+    return NULL;
+}
+
+static void *keep_counting(void *counter) {
+    long count = 0;
+    for (; !is_told; usleep(1000)) CHECK((*(volatile long *)counter)++ == count++);
+    return NULL;
+}
+
+/* The threads make the memory shared, and the main thread then outgrows its node until the test has seen the
+ * notice. The initialized array is a changed copy of a file. */
+static void spread_memory_becomes_private_again(void) {
+    static long initialized[2 * WORDS] = {1, 2};
+    pthread_t threads[THREADS];
+    for (int i = 0; i < THREADS; i++) CHECK(pthread_create(&threads[i], NULL, compute_until_one_has_left, NULL) == 0);
+    for (int i = 0; i < THREADS; i++) CHECK(pthread_join(threads[i], NULL) == 0);
+
+    page_t *guarded = map_pages(2), *pages = map_pages(all_pages());
+    fill_all(guarded, 2, 13);
+    initialized[0] = 3;
+    CHECK(mprotect(guarded, PAGE, PROT_NONE) == 0 && madvise(guarded[1], PAGE, MADV_WIPEONFORK) == 0);
+    CHECK(pthread_create(&threads[0], NULL, keep_counting, &initialized[WORDS]) == 0);
+    CHECK(pthread_create(&threads[1], NULL, keep_counting, map_pages(1)) == 0);
+    CHECK(fcntl(0, F_SETFL, O_NONBLOCK) == 0);
+    char byte;
+    for (uint64_t seed = 0; read(0, &byte, 1) < 0; seed++) {
+        fill_all(pages, all_pages(), seed);
+        check_all(pages, all_pages(), seed);
+    }
+    is_told = true;
+    CHECK(pthread_join(threads[0], NULL) == 0 && pthread_join(threads[1], NULL) == 0);
+
+    CHECK(initialized[0] == 3 && initialized[1] == 2 && munmap(pages, all_pages() * PAGE) == 0);
+    CHECK(access((char *)guarded, F_OK) == -1 && errno == EFAULT && mprotect(guarded, PAGE, PROT_READ) == 0);
+    check_all(guarded, 2, 13);
+    pid_t child = fork();
+    if (child == 0) _exit(guarded[1][0] != 0);
+    CHECK(wait_for_child(child) == 0);
+}
+
+static void *fault_at_once(void *) {
+    static atomic_long threads;
+    random_state = threads++;
+    for (int step = 0; step < 10; step++) {
+        size_t page = below(all_pages());
+        check_page(inherited[page], mix(14 + page));
+    }
+    return NULL;
+}
+
+/* Each thread pins a page at the end of its stack, and together they want more units than fit. */
+static void many_threads_make_progress(void) {
+    pthread_t threads[200];
+    inherited = map_filled(14);
+    for (size_t i = 0; i < COUNT(threads); i++) CHECK(pthread_create(&threads[i], NULL, fault_at_once, NULL) == 0);
+    for (size_t i = 0; i < COUNT(threads); i++) CHECK(pthread_join(threads[i], NULL) == 0);
+    check_and_unmap(inherited, 14);
+}
+
+static void failed_mapping_leaves_no_units_behind(void) {
+    page_t *pages = map_filled(15);
+    size_t kept = all_pages() - 256;
+    int file = open("/proc/version", O_RDONLY);
+    CHECK(mmap(pages[kept], 256 * PAGE, PROT_READ, MAP_PRIVATE | MAP_FIXED, file, 0) == MAP_FAILED);
+    fill_and_check();
+    check_all(pages, kept, 15);
+    CHECK(munmap(pages, all_pages() * PAGE) == 0 && close(file) == 0);
+}
+
 /* The test changes the cluster in the pause. */
 static void pause_with_far_memory(void) {
     page_t *pages = map_filled(10);
@@ -483,7 +566,10 @@ static void thrash_until_told(void) {
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(fill_and_check),
+        SCENARIO(spread_memory_becomes_private_again),
         SCENARIO(threads_fork_and_remap),
+        SCENARIO(many_threads_make_progress),
+        SCENARIO(failed_mapping_leaves_no_units_behind),
         SCENARIO(children_inherit_far_memory),
         SCENARIO(child_outlives_the_owner_of_its_memory),
         SCENARIO(sleeping_parent_makes_room_for_a_command),

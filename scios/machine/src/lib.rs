@@ -141,8 +141,8 @@ fn droppable_bytes(statistics: &str) -> u64 {
     names.iter().filter_map(|name| field(statistics, name)).sum()
 }
 
-/// Lists the possible directories of the groups in /proc/self/cgroup and of their ancestors, whose limits apply
-/// too. In a container, only that of the root may exist.
+/// Lists the possible directories of the groups in /proc/self/cgroup and of their ancestors, whose limits
+/// apply too. In a container, only that of the root may exist.
 fn directories(membership: &str) -> Vec<(PathBuf, &'static Controller)> {
     let mut found = Vec::new();
     for line in membership.lines() {

@@ -26,6 +26,7 @@ use scifs_spread_abi::{JobDescriptors, RANKS_MAX, memory_file};
 use scifs_spread_policy::Loads;
 
 use crate::memory::budget::{self, Ledger};
+use crate::memory::costs::Costs;
 use crate::procfs;
 use crate::report::{self, OrFail, Outlet};
 
@@ -39,6 +40,7 @@ pub(crate) struct Table {
     pub(crate) remote_work: AtomicI64,
     pub(crate) traffic: Traffic,
     pub(crate) ledger: Ledger,
+    pub(crate) paging_costs: Costs,
     launcher: SharedOutlet,
     console: SharedOutlet,
     /// A process has lost its memory. It may lack the privileges to end the first one.

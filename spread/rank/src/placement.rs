@@ -393,7 +393,7 @@ impl Placer {
     }
 }
 
-/// Sharing the memory cannot be undone, so the first thread leaves only if moving whole processes is not enough.
+/// Sharing the memory is costly and seldom undone, so the first thread leaves only if moving whole processes is not enough.
 fn may_leave(moves: &Moves) -> bool {
     Stage::current() == Stage::Shared || moves.may_spread_threads()
 }

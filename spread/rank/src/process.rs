@@ -16,8 +16,8 @@ use crate::futex::{Table, Wake};
 use crate::link::Key;
 use crate::loader::Executable;
 use crate::meetings::Meetings;
-use crate::memory::budget::{self, Summary};
-use crate::memory::{self, ClusterFile, Stage, image, paging};
+use crate::memory::costs::{self, Summary};
+use crate::memory::{self, ClusterFile, Stage, budget, image, paging};
 use crate::moves::Moves;
 use crate::peer::AttachError;
 use crate::peers::{self, Peers};
@@ -396,7 +396,7 @@ impl Process {
             self.cpus.total()
         );
         if paging.peak_bytes > 0 {
-            let peak = budget::size(paging.peak_bytes);
+            let peak = costs::size(paging.peak_bytes);
             line += &format!(
                 ", had up to {peak} on other nodes, and waited {:.1} s for that",
                 paging.waited_seconds

@@ -10,7 +10,7 @@ use scifs_spread_abi::{PAGE_BYTES, Settings};
 use scifs_spread_policy::Interval;
 use serde::{Deserialize, Serialize};
 
-use crate::memory::budget::{self, Summary};
+use crate::memory::costs::{self, Summary};
 use crate::memory::{self, WINDOW_OFFSET};
 use crate::samples::Access;
 use crate::space::Space;
@@ -302,7 +302,7 @@ impl fmt::Display for Profile {
         }
         if far_memory.peak_bytes > 0 {
             let [peak, written, fetched] =
-                [far_memory.peak_bytes, far_memory.written_bytes, far_memory.fetched_bytes].map(budget::size);
+                [far_memory.peak_bytes, far_memory.written_bytes, far_memory.fetched_bytes].map(costs::size);
             writeln!(
                 f,
                 "Far memory:      up to {peak} on other nodes; {written} written, {fetched} fetched"

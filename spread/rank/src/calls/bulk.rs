@@ -1,8 +1,8 @@
 //! Performs a large read or write without a second copy of all of its data.
 //!
-//! A program may read or write most of its memory with one call. Such a read is made in steps. A write to a file
-//! must not be mixed with those of others, so the kernel gets the program's own memory if it can use that, and
-//! steps are the last resort.
+//! A program may read or write most of its memory with one call. Such a read is made in steps. A write to a
+//! file must not be mixed with those of others, so the kernel gets the program's own memory if it can use
+//! that, and steps are the last resort.
 
 use std::mem::offset_of;
 use std::path::Path;
@@ -26,7 +26,8 @@ const MEMORY_DEVICES: u32 = 1;
 enum Kind {
     ReadFile,
     WriteFile,
-    /// The kernel mixes large writes to a pipe or a stream socket anyway. A read returns only what it buffers.
+    /// The kernel mixes large writes to a pipe or a stream socket anyway. A read returns only what it
+    /// buffers.
     WriteStream,
     /// A read with `MSG_WAITALL` returns more.
     ReadStream,

@@ -140,11 +140,11 @@ pub(crate) fn copy_some(from: usize, to: usize, bytes: usize) -> usize {
 /// those that differ, and stops at the end of the file.
 pub(crate) fn update_pages(address: usize, contents: &[u8]) {
     let mut present = [0; PAGE_BYTES];
-    for (page, wanted) in (address..).step_by(PAGE_BYTES).zip(contents.chunks_exact(PAGE_BYTES)) {
+    for (page, wanted) in (address..).step_by(PAGE_BYTES).zip(contents.as_chunks::<PAGE_BYTES>().0) {
         if read_here(page, &mut present) < PAGE_BYTES {
             return;
         }
-        if present != wanted {
+        if present != *wanted {
             // SAFETY: the mapping holds the program's data, to which nothing in this process refers.
             unsafe { copy(wanted.as_ptr() as usize, page, PAGE_BYTES) };
         }

@@ -1,11 +1,12 @@
 //! How much private memory the job's processes may still take on this host.
 //!
-//! Two limits apply. The kernel kills for the first, which is that of the machine or a control group, and counts
-//! everything on the host. The second is the node's `memory=` if the user has set it, and counts the *accounts* of
-//! the job's processes. A *reading* of both gives the *room*, from which watched processes deduct until the next.
+//! Two limits apply. The kernel kills for the first, which is that of the machine or a control group, and
+//! counts everything on the host. The second is the node's `memory=` if the user has set it, and counts the
+//! *accounts* of the job's processes. A *reading* of both gives the *room*, from which watched processes
+//! deduct until the next.
 //!
-//! A thread that is not watched stops after each tick of CPU time, and can fill only so much memory until then.
-//! The budget is *tight* once the room no longer covers that.
+//! A thread that is not watched stops after each tick of CPU time, and can fill only so much memory until
+//! then. The budget is *tight* once the room no longer covers that.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -20,19 +21,20 @@ use rustix::process::Pid;
 use rustix::thread::futex;
 use scifs_spread_abi::{GaugeDescriptors, GroupDescriptors, PAGE_BYTES};
 use scios_machine::{Gauge, Group};
-use serde::Serialize;
 
-use super::Footprint;
-use crate::clocks::{self, SECOND, seconds};
+use super::{Footprint, costs};
+use crate::clocks::{self, SECOND};
 use crate::report::{self, Kept};
 use crate::{cpus, job, procfs};
 
 /// A thread stops after this much CPU time.
 pub(crate) const TICK_NANOS: i64 = SECOND / 50;
-/// The bytes that a CPU can fill in a nanosecond with huge pages, and that all CPUs of a machine can together.
+/// The bytes that a CPU can fill in a nanosecond with huge pages, and that all CPUs of a machine can
+/// together.
 const FILL_RATE_OF_CPU: i64 = 10;
 const FILL_RATE_MAX: i64 = 100;
-/// What a process fills in a tick with small pages. Each needs a tick of its own to see that the budget is tight.
+/// What a process fills in a tick with small pages. Each needs a tick of its own to see that the budget is
+/// tight.
 const PROCESS_MARGIN_BYTES: i64 = 64 << 20;
 /// Readings are no more frequent than this, and those of a budget that is tight no rarer.
 const READING_NANOS_MIN: i64 = SECOND / 200;
@@ -51,10 +53,6 @@ const GIVING_WAY_NANOS: i64 = SECOND / 20;
 /// After so many bytes of unknown effect, a reading settles that.
 const SUSPECTED_BYTES_MAX: usize = 4 << 20;
 
-/// A process is thrashing if it waits for this part of such a time.
-const THRASHING_SHARE: f64 = 0.9;
-const THRASHING_NANOS: i64 = 3 * SECOND;
-
 static GAUGE: OnceLock<Gauge> = OnceLock::new();
 static OWN_ACCOUNT: AtomicUsize = AtomicUsize::new(NO_ACCOUNT);
 
@@ -72,11 +70,6 @@ pub(crate) struct Ledger {
     requests: AtomicU32,
     requester: AtomicU32,
     requester_bytes: AtomicUsize,
-    far_peak_bytes: AtomicUsize,
-    fetched_bytes: AtomicUsize,
-    written_bytes: AtomicUsize,
-    waited_nanos: AtomicI64,
-    has_noted_thrashing: AtomicBool,
     /// The accounts from this one on have never been used.
     accounts_used: AtomicUsize,
     accounts: [Entry; ACCOUNTS_MAX],
@@ -194,7 +187,7 @@ impl Ledger {
             far_bytes += entry.far_bytes.load(SeqCst);
             processes += 1;
         }
-        self.far_peak_bytes.fetch_max(far_bytes, SeqCst);
+        costs::note_far(far_bytes);
 
         let mut room = room_of_host();
         let mut slack = slack_of(room) - (processes - 1).max(0) * PROCESS_MARGIN_BYTES;
@@ -241,7 +234,7 @@ impl Ledger {
         if let Some(entry) = entry {
             entry.own_bytes.store(holding.own_bytes, SeqCst);
             entry.far_bytes.store(holding.far_bytes, SeqCst);
-            self.far_peak_bytes.fetch_max(holding.far_bytes, SeqCst);
+            costs::note_far(holding.far_bytes);
         }
     }
 }
@@ -288,8 +281,9 @@ pub(crate) fn room() -> i64 {
     ledger.allowed_bytes.load(SeqCst) - ledger.taken_bytes.load(SeqCst)
 }
 
-/// Lets a small process wait a moment while the room is overdrawn and larger ones can still shrink. Many that start
-/// at once would otherwise use up the host's reserve. The others may be stopped, so the wait has an end.
+/// Lets a small process wait a moment while the room is overdrawn and larger ones can still shrink. Many that
+/// start at once would otherwise use up the host's reserve. The others may be stopped, so the wait has an
+/// end.
 pub(crate) fn give_way() {
     let ledger = ledger();
     let is_large =
@@ -457,101 +451,5 @@ impl Estimator {
     pub(crate) fn become_child(&mut self) {
         std::mem::forget(self.sizes.take());
         self.inherited_bytes = self.bequeathed_bytes;
-    }
-}
-
-pub(crate) fn note_fetch(bytes: usize) {
-    ledger().fetched_bytes.fetch_add(bytes, SeqCst);
-}
-
-pub(crate) fn note_write(bytes: usize) {
-    ledger().written_bytes.fetch_add(bytes, SeqCst);
-}
-
-/// Measures the time that a process's threads spend in the pager, and tells the user if that is most of it.
-#[derive(Debug)]
-pub(crate) struct Stall {
-    /// The threads that are in the pager, and the most that have been at once in this period.
-    threads: i64,
-    threads_max: i64,
-    period_start: i64,
-    waited_nanos: i64,
-    /// What the job had fetched and written when the period began.
-    traffic: (usize, usize),
-    last_end: Option<i64>,
-}
-
-impl Stall {
-    pub(crate) const fn new() -> Self {
-        Self { threads: 0, threads_max: 0, period_start: 0, waited_nanos: 0, traffic: (0, 0), last_end: None }
-    }
-
-    pub(crate) fn begin(&mut self) {
-        self.threads += 1;
-        self.threads_max = self.threads_max.max(self.threads);
-    }
-
-    pub(crate) fn end(&mut self, started: i64, is_paging: bool) {
-        self.threads -= 1;
-        if !is_paging {
-            return;
-        }
-        let now = clocks::now();
-        let ledger = ledger();
-        ledger.waited_nanos.fetch_add(now - started, SeqCst);
-        self.waited_nanos += now - started;
-        self.last_end = Some(now);
-        let elapsed = now - self.period_start;
-        if elapsed < THRASHING_NANOS {
-            return;
-        }
-        let traffic = (ledger.fetched_bytes.load(SeqCst), ledger.written_bytes.load(SeqCst));
-        // A program that only fills its memory has not shown yet how it uses that.
-        let is_fetching = traffic.0 - self.traffic.0 > (traffic.1 - self.traffic.1) / 2;
-        let share = self.waited_nanos as f64 / (elapsed * self.threads_max.max(1)) as f64;
-        if is_fetching && share > THRASHING_SHARE && !ledger.has_noted_thrashing.swap(true, SeqCst) {
-            job::say(&format!(
-                "the program is thrashing: it spends {:.0} % of its time waiting for memory on other nodes; give this \
-                 host more memory, or let the program work on less data at a time",
-                100.0 * share.min(1.0)
-            ));
-        }
-        *self = Self { threads_max: self.threads, period_start: now, waited_nanos: 0, traffic, ..*self };
-    }
-
-    pub(crate) fn nanos_since_last(&self) -> i64 {
-        self.last_end.map_or(i64::MAX, |time| clocks::now() - time)
-    }
-}
-
-/// What paging has cost the job so far. The field names are part of `--profile-json`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Summary {
-    /// The most memory that has been only on other nodes.
-    pub(crate) peak_bytes: usize,
-    pub(crate) written_bytes: usize,
-    pub(crate) fetched_bytes: usize,
-    /// The sum for all threads.
-    pub(crate) waited_seconds: f64,
-}
-
-impl Summary {
-    pub(crate) fn so_far() -> Self {
-        let ledger = ledger();
-        Self {
-            peak_bytes: ledger.far_peak_bytes.load(SeqCst),
-            written_bytes: ledger.written_bytes.load(SeqCst),
-            fetched_bytes: ledger.fetched_bytes.load(SeqCst),
-            waited_seconds: seconds(ledger.waited_nanos.load(SeqCst)),
-        }
-    }
-}
-
-/// Formats a size for the user.
-pub(crate) fn size(bytes: usize) -> String {
-    if bytes >= 10 << 30 {
-        format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))
-    } else {
-        format!("{} MiB", bytes.div_ceil(1 << 20))
     }
 }

@@ -12,6 +12,7 @@
 
 mod access;
 pub(crate) mod budget;
+pub(crate) mod costs;
 mod file;
 mod footprint;
 mod fork;

@@ -1,4 +1,5 @@
-//! Tests of private memory that is paged to other nodes. The programs need 96 MiB, and may keep a third of that.
+//! Tests of private memory that is paged to other nodes. The programs need 96 MiB, and may keep a third of
+//! that.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -86,7 +87,7 @@ fn children_have_the_far_memory_of_their_parents() {
 #[test]
 fn system_calls_and_locks_work_on_far_memory() {
     let scenarios = "mapping_at_a_chosen_address_is_paged kernel_finds_the_words_of_locks \
-        process_still_has_a_single_thread";
+        process_still_has_a_single_thread many_threads_make_progress failed_mapping_leaves_no_units_behind";
     assert_pages(&small_hosts("calls"), "", scenarios);
 }
 
@@ -117,6 +118,18 @@ fn processes_and_large_calls_stay_within_a_control_group() {
 fn threads_spread_after_their_memory_has_been_far() {
     let line = "script threads_spread_afterwards";
     let printed = small_hosts("spread").assert_native_output("", "--threads 1 --distribute always", line);
+    printed.assert_reported_once(&LAST_LINE);
+}
+
+#[test]
+fn memory_that_threads_have_shared_becomes_private_again_when_it_does_not_fit() {
+    let hosts = small_hosts("unshare");
+    let scenarios = "spread_memory_becomes_private_again threads_fork_and_remap";
+    let job = hosts.launch("STEPS=0", &format!("--threads 1 -- paging {scenarios}"));
+    wait_for("the notice", || hosts.read("stderr0.log").contains("does not fit on rank 0").then_some(()));
+    job[0].0.stdin.as_ref().unwrap().write_all(b"\n").unwrap();
+    let printed = hosts.finish(job, 0);
+    assert_eq!(printed.stdout.lines().count(), 2, "{}", printed.stdout);
     printed.assert_reported_once(&LAST_LINE);
 }
 

@@ -1,7 +1,7 @@
 //! Holds the contents of units outside the program's addresses, and moves them in and out.
 //!
-//! Where the kernel can, pages are moved instead of copied. The memory of an evicted unit then receives the next
-//! one, and nothing is allocated, cleared or freed.
+//! Where the kernel can, pages are moved instead of copied. The memory of an evicted unit then receives the
+//! next one, and nothing is allocated, cleared or freed.
 
 #![allow(unsafe_code)]
 
@@ -153,7 +153,8 @@ impl Frames {
         while self.release_spare() {}
     }
 
-    /// Watches mappings of the program. The kernel would clear a huge page for a fault there, and then discard it.
+    /// Watches mappings of the program. The kernel would clear a huge page for a fault there, and then
+    /// discard it.
     pub(super) fn watch(&self, range: &Range<usize>) -> Result<()> {
         // This fails if the kernel has no huge pages at all.
         let _ = advise(range, libc::MADV_NOHUGEPAGE);
@@ -211,7 +212,8 @@ impl Frames {
         }
     }
 
-    /// Takes pages away from the program, whose threads may be running. Returns `None` if they cannot be read.
+    /// Takes pages away from the program, whose threads may be running. Returns `None` if they cannot be
+    /// read.
     pub(super) fn detach(&mut self, range: Range<usize>) -> Option<Frame> {
         let mut frame = self.take_empty();
         let moved = self.userfault.move_pages(range.start, frame.address, range.len());

@@ -1,5 +1,5 @@
-//! Keeps the units in step with the kernel: when the watch begins, when mappings change, across a fork, and when
-//! the memory is shared.
+//! Keeps the units in step with the kernel: when the watch begins, when mappings change, across a fork, and
+//! when the memory is shared.
 
 use std::io;
 use std::ops::Range;
@@ -33,8 +33,8 @@ pub(crate) fn is_pageable_mapping(flags: i32) -> bool {
 }
 
 impl Pager {
-    /// Starts to watch the anonymous mappings at some addresses, while threads may be running. Pages that another
-    /// process has too get the `sharing`.
+    /// Starts to watch the anonymous mappings at some addresses, while threads may be running. Pages that
+    /// another process has too get the `sharing`.
     pub(super) fn adopt(&mut self, pageable: &RangeSet<usize>, sharing: Sharing) -> io::Result<()> {
         let page_map = PageMap::open()?;
         let mut watched = RangeSet::new();
@@ -215,8 +215,8 @@ impl Pager {
         Ok(new.start)
     }
 
-    /// Prepares for a fork, and returns the child's claim. No thread can change the memory afterwards, until the
-    /// pager resolves its fault.
+    /// Prepares for a fork, and returns the child's claim. No thread can change the memory afterwards, until
+    /// the pager resolves its fault.
     pub(super) fn bequeath(&mut self) -> io::Result<Option<Kept>> {
         self.drain();
         for start in self.units.select(&EVERYWHERE, |unit| matches!(unit.place, Place::Parked(_))) {
@@ -255,7 +255,8 @@ impl Pager {
         }
     }
 
-    /// Turns this into the pager of a forked child. The kernel has given that neither the frames nor the watch.
+    /// Turns this into the pager of a forked child. The kernel has given that neither the frames nor the
+    /// watch.
     pub(super) fn inherit(&mut self, claim: Option<Kept>) {
         self.store.inherit(claim);
         let frames = Frames::new().or_fail("page the memory of a child");
@@ -278,8 +279,8 @@ impl Pager {
         self.protect_again(&EVERYWHERE);
     }
 
-    /// Gives up a range whose mappings have been taken away. It passes the contents of each unit that was not mapped
-    /// to `store`, with its address in the program.
+    /// Gives up a range whose mappings have been taken away. It passes the contents of each unit that was not
+    /// mapped to `store`, with its address in the program.
     pub(super) fn hand_over(&mut self, range: Range<usize>, store: &impl Fn(Range<usize>, usize)) {
         self.drain();
         let mut far = self.units.select(&range, |unit| matches!(unit.place, Place::Far)).into_iter();

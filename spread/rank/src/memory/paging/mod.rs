@@ -1,11 +1,11 @@
 //! Pages the private memory of a process to other nodes, in large units.
 //!
-//! The kernel manages the memory alone until the [budget] is tight. From then on the process is *watched*: the
-//! first touch of each page traps, so that it cannot grow without making room first. The thread that has trapped
-//! resolves its own fault.
+//! The kernel manages the memory alone until the [budget] is tight. From then on the process is *watched*:
+//! the first touch of each page traps, so that it cannot grow without making room first. The thread that has
+//! trapped resolves its own fault.
 //!
-//! The pager's lock comes after those of the space and the image. Every change to the private mappings holds it,
-//! also before the watch begins.
+//! The pager's lock comes after those of the space and the image. Every change to the private mappings holds
+//! it, also before the watch begins.
 
 mod frames;
 mod mappings;
@@ -38,7 +38,8 @@ use units::{Place, Sharing};
 pub(crate) use vfork::serve_vfork;
 use wait::Waiters;
 
-use super::budget::{self, Estimator, Stall};
+use super::budget::{self, Estimator};
+use super::costs::Stall;
 use super::{PROGRAM_END, Stage, overlap};
 use crate::clocks::{self, SECOND};
 use crate::cpu::Call;
@@ -109,7 +110,8 @@ impl Epoch {
         Self(CHANGES.load(SeqCst))
     }
 
-    /// Returns whether the access should be repeated. That is also so if its mapping may have been a watched one.
+    /// Returns whether the access should be repeated. That is also so if its mapping may have been a watched
+    /// one.
     pub(crate) fn resolve(self, fault: Fault) -> bool {
         fault.address < PROGRAM_END
             && (vfork::in_own_process(move || resolve(fault)) || Self::current() != self)
@@ -138,8 +140,8 @@ fn resolve(fault: Fault) -> bool {
     is_watched
 }
 
-/// Begins the watch if the budget is tight, and makes room if it is exceeded. A thread of the program calls this
-/// whenever it has stopped.
+/// Begins the watch if the budget is tight, and makes room if it is exceeded. A thread of the program calls
+/// this whenever it has stopped.
 pub(crate) fn review() {
     let now = clocks::now();
     if now - REVIEWED_AT.load(Relaxed) >= REVIEW_NANOS {
@@ -290,8 +292,8 @@ pub(crate) fn nanos_since_paging() -> i64 {
     lock(&STATE).stall.nanos_since_last()
 }
 
-/// Lets the window move into the shared file. `take_mappings` deals with all that the kernel has there. `store` then
-/// gets the other contents, each with its address in the program.
+/// Lets the window move into the shared file. `take_mappings` deals with all that the kernel has there.
+/// `store` then gets the other contents, each with its address in the program.
 pub(crate) fn hand_over_window<T>(
     take_mappings: impl FnOnce() -> T,
     store: impl Fn(Range<usize>, usize),
@@ -319,8 +321,8 @@ pub(crate) fn insist_on_watch() -> bool {
     state.pager.is_some()
 }
 
-/// Gives contents to untouched pages of a watched mapping, whatever their protection. `fill` gets the address of
-/// each piece, and must not access the program's memory.
+/// Gives contents to untouched pages of a watched mapping, whatever their protection. `fill` gets the address
+/// of each piece, and must not access the program's memory.
 pub(crate) fn insert(range: Range<usize>, fill: impl Fn(usize, &mut [u8])) {
     for piece in super::aligned_pieces(range, UNIT_BYTES) {
         let mut state = lock(&STATE);
@@ -365,7 +367,8 @@ impl Fork {
         files.chain(self.claim.iter().map(std::os::fd::AsRawFd::as_raw_fd)).collect()
     }
 
-    /// Continues in the child, which has closed the other descriptors and has not touched the program's memory yet.
+    /// Continues in the child, which has closed the other descriptors and has not touched the program's
+    /// memory yet.
     pub(crate) fn become_child(mut self) {
         self.reclaimer.forget_thread();
         pins::clear();
@@ -383,7 +386,8 @@ impl Fork {
     }
 }
 
-/// Watches the memory of a forked child whose parent's was shared. It has been copied to the window since the fork.
+/// Watches the memory of a forked child whose parent's was shared. It has been copied to the window since the
+/// fork.
 pub(crate) fn watch_window() {
     if let Some(pager) = &mut lock(&STATE).pager {
         let window = super::shared().program_addresses().collect();

@@ -1,7 +1,8 @@
 //! The private, anonymous mappings outside the window, which are paged too.
 //!
-//! A JVM puts its heap at a low address of its own choice, and GHC reserves more than the window has. Such a mapping
-//! never leaves rank 0, but the kernel cannot be given its addresses any more than those of the window.
+//! A JVM puts its heap at a low address of its own choice, and GHC reserves more than the window has. Such a
+//! mapping never leaves rank 0, but the kernel cannot be given its addresses any more than those of the
+//! window.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;

@@ -11,7 +11,7 @@ use super::streams::Streams;
 use super::units::{Place, Queue, Sharing, Unit, Units, block_of};
 use super::{Fault, RESIDENT_BYTES_MIN, UNIT_BYTES, pins, wait};
 use crate::memory::budget::{self, Account, Holding};
-use crate::memory::overlap;
+use crate::memory::{costs, overlap};
 use crate::report::OrFail;
 use crate::{curfew, runners};
 
@@ -28,7 +28,8 @@ const READY_BYTES_MAX: usize = 16 * UNIT_BYTES;
 const LEAVING_BYTES_MAX: usize = 32 * UNIT_BYTES;
 /// A first touch gets only its own page, unless so much beside it is in use. It then gets the whole block.
 const DENSE_BYTES_MIN: usize = 8 * PAGE_BYTES;
-/// Threads that fault at once may wait for one such part of it, or they would evict each other's units unused.
+/// Threads that fault at once may wait for one such part of it, or they would evict each other's units
+/// unused.
 const AWAITED_PARTS: usize = 4;
 /// No fault takes more steps towards eviction than this.
 const ATTEMPTS_MAX: usize = 1024;
@@ -110,7 +111,7 @@ impl Pager {
         self.collect();
         let is_resolved = match self.units.find(fault.address) {
             None => self.fill(fault.address),
-            Some((start, unit)) if unit.is_mapped() => self.touch(start, fault),
+            Some((_, unit)) if unit.is_mapped() => self.touch(fault),
             Some((start, _)) => self.bring_in(start, fault, attempt),
         };
         self.store.flush();
@@ -169,16 +170,16 @@ impl Pager {
     }
 
     /// Resolves a fault on a mapped unit. Another thread may have done that already.
-    fn touch(&mut self, start: usize, fault: Fault) -> bool {
-        let (_, unit) = self.units.find(start).expect("the unit exists");
-        let bytes = unit.bytes;
-        if unit.is_shared() && fault.is_write && !self.make_room(bytes) {
+    fn touch(&mut self, fault: Fault) -> bool {
+        let (_, unit) = self.units.find(fault.address).expect("the unit exists");
+        if unit.is_shared() && fault.is_write && !self.make_room(unit.bytes) {
             return false;
         }
-        // Making room may have evicted the unit. The thread then faults again.
-        if !self.units.find(start).is_some_and(|(_, unit)| unit.is_mapped()) {
+        // Making room may have split the unit, or evicted it. The thread then faults again.
+        let Some((start, unit)) = self.units.find(fault.address).filter(|(_, unit)| unit.is_mapped()) else {
             return true;
-        }
+        };
+        let bytes = unit.bytes;
         // The kernel takes pages that have had `MADV_FREE` before the process was watched.
         let was_hole =
             !fault.is_present && self.frames.userfault.fill_hole(fault.address - fault.address % PAGE_BYTES);
@@ -208,9 +209,7 @@ impl Pager {
     }
 
     fn bring_in(&mut self, start: usize, fault: Fault, attempt: &mut Attempt) -> bool {
-        let place =
-            |pager: &Self| matches!(pager.units.find(start), Some((_, Unit { place: Place::Far, .. })));
-        if place(self) {
+        if matches!(self.units.find(start), Some((_, Unit { place: Place::Far, .. }))) {
             let totals = self.units.totals();
             let is_crowded = totals.awaited > totals.resident() / AWAITED_PARTS && !self.store.is_idle();
             if is_crowded || !self.make_frame() {
@@ -252,7 +251,7 @@ impl Pager {
         let unit = self.units.take(start);
         let backing = unit.backing.as_ref().expect("a far unit is stored");
         self.store.read(start, self.frames.take(backing.stored_bytes()), backing);
-        budget::note_fetch(backing.stored_bytes());
+        costs::note_fetch(backing.stored_bytes());
         self.units.put(start, Unit { place: Place::Arriving, is_kept: is_awaited, ..unit });
     }
 
@@ -448,7 +447,7 @@ impl Pager {
 
     pub(super) fn write(&mut self, start: usize, frame: Frame, bytes: usize) {
         self.store.write(start, frame, bytes);
-        budget::note_write(bytes);
+        costs::note_write(bytes);
         // The kernel copies the data while it is still in the processor's cache.
         self.store.flush();
     }
@@ -466,8 +465,8 @@ impl Pager {
         self.units.put(start, unit);
     }
 
-    /// Takes the memory of the units within a range that is about to be discarded. A process that pages will need it
-    /// again soon, and moving pages costs a fraction of allocating them.
+    /// Takes the memory of the units within a range that is about to be discarded. A process that pages will
+    /// need it again soon, and moving pages costs a fraction of allocating them.
     pub(super) fn salvage(&mut self, range: &Range<usize>) {
         if self.store.has_file() && self.frames.userfault.can_move {
             for start in self

@@ -8,7 +8,8 @@ use scifs_spread_abi::PAGE_BYTES;
 
 use crate::lock;
 
-/// The number of pins of each address, by whether the kernel writes there. It changes only under the pager's lock.
+/// The number of pins of each address, by whether the kernel writes there. It changes only under the pager's
+/// lock.
 static PINS: Mutex<BTreeMap<(usize, bool), usize>> = Mutex::new(BTreeMap::new());
 
 /// The holder must access the word once, in the way in which the kernel will.

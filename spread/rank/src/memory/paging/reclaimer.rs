@@ -28,8 +28,8 @@ pub(super) fn start() {
     }
 }
 
-/// Performs an action while the thread does not exist. It would keep privileges that the action gives up, and the
-/// kernel refuses some namespaces to a process with several threads.
+/// Performs an action while the thread does not exist. It would keep privileges that the action gives up, and
+/// the kernel refuses some namespaces to a process with several threads.
 pub(crate) fn without_reclaimer<T>(action: impl FnOnce() -> T) -> T {
     let mut thread = lock(&THREAD);
     if let Some(running) = thread.take() {
@@ -45,8 +45,8 @@ pub(crate) fn without_reclaimer<T>(action: impl FnOnce() -> T) -> T {
     action()
 }
 
-/// Makes a call that chooses or names the number of a descriptor. A program with a single thread may rely on which
-/// numbers are free, and the reclaimer takes the lowest for a moment when it connects to a node.
+/// Makes a call that chooses or names the number of a descriptor. A program with a single thread may rely on
+/// which numbers are free, and the reclaimer takes the lowest for a moment when it connects to a node.
 pub(crate) fn number_descriptors<T>(call: impl FnOnce() -> T) -> T {
     lock(&STATE).numbering_calls += 1;
     let result = call();

@@ -1,4 +1,5 @@
-//! Recognizes faults that go through memory in order, upwards or downwards, and says what to fetch ahead of them.
+//! Recognizes faults that go through memory in order, upwards or downwards, and says what to fetch ahead of
+//! them.
 
 const STREAMS_MAX: usize = 64;
 /// A stream may skip one block, which may have stayed in memory.

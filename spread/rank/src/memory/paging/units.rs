@@ -7,8 +7,8 @@ use super::UNIT_BYTES;
 use super::frames::Frame;
 use super::store::Backing;
 
-/// Whether a fork may have left the pages of a mapped unit to another process too. A store then needs new memory,
-/// and an eviction frees none.
+/// Whether a fork may have left the pages of a mapped unit to another process too. A store then needs new
+/// memory, and an eviction frees none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sharing {
     Own,
@@ -21,8 +21,8 @@ pub(super) enum Sharing {
 pub(super) enum Place {
     /// The program can access it. Unless it is dirty and its own, stores trap.
     Mapped(Sharing),
-    /// It is mapped, but a stream has fetched it and has only read it. Such units go first, so that a loop over
-    /// more data than fits keeps a part of that.
+    /// It is mapped, but a stream has fetched it and has only read it. Such units go first, so that a loop
+    /// over more data than fits keeps a part of that.
     Scanned,
     /// It is in memory but not mapped, so a fault shows that it is in use.
     Parked(Frame),
@@ -250,7 +250,8 @@ impl Units {
     }
 }
 
-/// Returns the aligned range of a unit's size around an address. Units keep within those, except after mremap(2).
+/// Returns the aligned range of a unit's size around an address. Units keep within those, except after
+/// mremap(2).
 pub(super) fn block_of(address: usize) -> Range<usize> {
     let start = address - address % UNIT_BYTES;
     start..start + UNIT_BYTES

@@ -1,7 +1,7 @@
 //! The commands of userfaultfd(2) with which a process pages its own memory.
 //!
-//! Nobody reads the descriptor. A missing or write-protected page causes `SIGBUS` in the thread that touches it,
-//! and `EFAULT` in a system call, so this needs no privileges.
+//! Nobody reads the descriptor. A missing or write-protected page causes `SIGBUS` in the thread that touches
+//! it, and `EFAULT` in a system call, so this needs no privileges.
 
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -73,7 +73,8 @@ impl Userfault {
         })
     }
 
-    /// Fills missing pages from `source`, whatever their protection. No store can precede the write protection.
+    /// Fills missing pages from `source`, whatever their protection. No store can precede the write
+    /// protection.
     pub(super) fn copy(&self, source: usize, target: Range<usize>, is_protected: bool) -> Result<()> {
         let mode = DO_NOT_WAKE | if is_protected { COPY_PROTECTED } else { 0 };
         for_each_mapping(target.clone(), |part| {
@@ -107,8 +108,8 @@ impl Userfault {
     }
 }
 
-/// Repeats a command, which returns its progress, until it has covered a range. The kernel refuses a range that
-/// spans several mappings, and only it knows where mprotect(2) has split them.
+/// Repeats a command, which returns its progress, until it has covered a range. The kernel refuses a range
+/// that spans several mappings, and only it knows where mprotect(2) has split them.
 fn for_each_mapping(range: Range<usize>, command: impl Fn(Range<usize>) -> Result<usize>) -> Result<()> {
     let mut part = range.clone();
     while part.start < range.end {

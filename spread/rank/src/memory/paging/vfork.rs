@@ -1,7 +1,7 @@
 //! Pages for the child of a vfork.
 //!
-//! That child has its parent's memory but its own descriptors, and can be killed alone. It therefore must not use
-//! the pager, and asks a thread of the parent instead.
+//! That child has its parent's memory but its own descriptors, and can be killed alone. It therefore must not
+//! use the pager, and asks a thread of the parent instead.
 
 use std::cell::RefCell;
 use std::sync::mpsc::{self, Sender};

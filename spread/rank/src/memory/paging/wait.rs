@@ -57,8 +57,8 @@ impl Waiters {
 }
 
 impl State {
-    /// Makes the waiting threads look again if the caller has used the store, because it may have received what
-    /// they wait for.
+    /// Makes the waiting threads look again if the caller has used the store, because it may have received
+    /// what they wait for.
     pub(super) fn notify_waiters(&mut self) {
         let Waiters { poll: Some(seen), bell: Some(bell), has_rung } = &mut self.waiters else { return };
         if !*has_rung && self.pager.as_ref().is_some_and(|pager| pager.store.activity() != *seen) {

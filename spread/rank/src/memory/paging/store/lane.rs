@@ -99,8 +99,8 @@ impl Lane {
         Ok(())
     }
 
-    /// Returns the next transfer with the status of its reply, if all of that has arrived. After a read that has
-    /// failed, the lane must be closed.
+    /// Returns the next transfer with the status of its reply, if all of that has arrived. After a read that
+    /// has failed, the lane must be closed.
     pub(super) fn receive(&mut self) -> Result<Option<(Transfer, u32)>> {
         let Some(transfer) = self.unanswered.front_mut() else { return Ok(None) };
         let data = if self.is_writing { &mut [] } else { transfer.data() };

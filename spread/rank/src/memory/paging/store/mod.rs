@@ -1,7 +1,7 @@
 //! Keeps evicted units in a file on the cluster, which the process reaches through the gateways of the nodes.
 //!
-//! The file has no name, so its memory is freed however the process ends. Each unit is encrypted with a key that
-//! never leaves the process, and its tag stays here too. Damaged or outdated data therefore cannot pass.
+//! The file has no name, so its memory is freed however the process ends. Each unit is encrypted with a key
+//! that never leaves the process, and its tag stays here too. Damaged or outdated data therefore cannot pass.
 //!
 //! Only one process writes a file. A forked child reads what it has inherited from its parent's, and holds a
 //! *claim* that keeps the parent from reusing those slots.
@@ -37,7 +37,8 @@ use crate::{curfew, job, procfs};
 
 /// The list of the nodes and their free memory is used for this long.
 const LIST_LIFETIME: Duration = Duration::from_secs(1);
-/// The nodes free the memory of a process that has just ended in the background, which takes up to two seconds.
+/// The nodes free the memory of a process that has just ended in the background, which takes up to two
+/// seconds.
 const FULL_PATIENCE: Duration = Duration::from_secs(4);
 /// A node that stays a member but cannot be reached for this long is behind a firewall.
 const REACH_PATIENCE: Duration = Duration::from_secs(60);
@@ -120,7 +121,8 @@ pub(super) enum Event {
         frame: Frame,
         backing: Backing,
     },
-    /// No other node has room. The caller releases the backings that it can spare, and calls [`Store::insist`].
+    /// No other node has room. The caller releases the backings that it can spare, and calls
+    /// [`Store::insist`].
     Refused(Transfer),
 }
 
@@ -303,8 +305,8 @@ impl Store {
         self.list_nodes();
     }
 
-    /// Repeats the transfers of a lane on others. The node may still perform its writes, so their slots are never
-    /// used again.
+    /// Repeats the transfers of a lane on others. The node may still perform its writes, so their slots are
+    /// never used again.
     fn abandon(&mut self, id: LaneId, failed: Option<Transfer>, error: &dyn std::fmt::Display) {
         let transfers: Vec<_> =
             self.lanes.remove(&id).expect("the lane is open").close().chain(failed).collect();
@@ -431,7 +433,9 @@ impl Store {
 
     /// Returns memory to the cluster if the process has freed much.
     pub(super) fn trim(&mut self) {
-        if self.recovered_at.is_none_or(|time| time.elapsed() > RECOVERY_INTERVAL) {
+        if self.slots.has_much_to_recover()
+            || self.recovered_at.is_none_or(|time| time.elapsed() > RECOVERY_INTERVAL)
+        {
             self.recovered_at = Some(Instant::now());
             self.slots.recover(has_heirs);
         }
@@ -469,8 +473,8 @@ impl Store {
     }
 }
 
-/// A claim is a lock on one byte of the job's table, which stands for one fork of one process. All descendants
-/// share it, and the kernel removes it when the last has ended or has executed another program.
+/// A claim is a lock on one byte of the job's table, which stands for one fork of one process. All
+/// descendants share it, and the kernel removes it when the last has ended or has executed another program.
 fn lock_forks(file: RawFd, command: i32, kind: i32, forks: Range<u64>) -> rustix::io::Result<i32> {
     let start = (u64::from(std::process::id()) << 40) + forks.start;
     let mut lock = [kind as u64, start, forks.end - forks.start, 0];

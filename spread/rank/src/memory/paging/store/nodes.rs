@@ -1,4 +1,5 @@
-//! Chooses the node that stores the next extent, and the one through which to reach that of a node that has left.
+//! Chooses the node that stores the next extent, and the one through which to reach that of a node that has
+//! left.
 
 use scifs_client::gateway::Store;
 
@@ -28,8 +29,8 @@ impl Nodes {
         self.listed.iter().any(|node| !node.is_local && !self.full.contains(&node.member))
     }
 
-    /// Assigns an extent to the node with the most free memory. That of this host saves memory only if it spills,
-    /// so it is the last resort.
+    /// Assigns an extent to the node with the most free memory. That of this host saves memory only if it
+    /// spills, so it is the last resort.
     pub(super) fn assign(&mut self, may_be_local: bool) -> Option<u32> {
         let is_candidate =
             |node: &&mut Store| !self.full.contains(&node.member) && (may_be_local || !node.is_local);

@@ -23,8 +23,11 @@ pub(super) struct Slots {
     free: BTreeSet<Slot>,
     /// The number of free slots after the last trim.
     trimmed_to: usize,
-    /// The slots that only children may still read, by the first and the end of the forks that they have seen.
+    /// The slots that only children may still read, by the first and the end of the forks that they have
+    /// seen.
     bequeathed: BTreeMap<(u64, u64), Vec<Slot>>,
+    /// How many have been added to those since the last recovery.
+    newly_bequeathed: usize,
 }
 
 impl Slots {
@@ -52,17 +55,24 @@ impl Slots {
             self.free.insert(slot);
         } else {
             self.bequeathed.entry((forks.start, forks.end)).or_default().push(slot);
+            self.newly_bequeathed += 1;
         }
+    }
+
+    pub(super) fn has_much_to_recover(&self) -> bool {
+        self.newly_bequeathed >= FREE_SLOTS_KEPT
     }
 
     /// Frees the slots whose heirs are gone.
     pub(super) fn recover(&mut self, has_heirs: impl Fn(Range<u64>) -> bool) {
+        self.newly_bequeathed = 0;
         for (_, slots) in self.bequeathed.extract_if(.., |(first, end), _| !has_heirs(*first..*end)) {
             self.free.extend(slots);
         }
     }
 
-    /// Gives up the free extents if they are many, and returns their offsets, where the caller must punch holes.
+    /// Gives up the free extents if they are many, and returns their offsets, where the caller must punch
+    /// holes.
     pub(super) fn trim(&mut self) -> Vec<Range<usize>> {
         let mut holes = Vec::<Range<usize>>::new();
         if self.free.len() < self.trimmed_to + FREE_SLOTS_KEPT.max(self.members.len() * SLOTS_PER_EXTENT / 8)
