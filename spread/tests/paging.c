@@ -383,6 +383,13 @@ static void scattered_touches_and_zeros_take_little(void) {
     CHECK(munmap(pages, count / 2 * PAGE) == 0);
 }
 
+static void every_other_page_is_discarded(void) {
+    page_t *pages = map_filled(16);
+    for (size_t page = 0; page < all_pages(); page += 2) CHECK(madvise(pages[page], PAGE, MADV_DONTNEED) == 0);
+    for (size_t page = 0; page < all_pages(); page++) check_page(pages[page], page % 2 ? mix(16 + page) : 0);
+    CHECK(munmap(pages, all_pages() * PAGE) == 0);
+}
+
 static void *wait_on_first_word(void *pages) {
     while (*(volatile int *)pages == 0) syscall(SYS_futex, pages, FUTEX_WAIT, 0, NULL);
     return NULL;
@@ -575,6 +582,7 @@ int main(int, char **argv) {
         SCENARIO(sleeping_parent_makes_room_for_a_command),
         SCENARIO(one_call_transfers_all_of_the_memory),
         SCENARIO(scattered_touches_and_zeros_take_little),
+        SCENARIO(every_other_page_is_discarded),
         SCENARIO(mapping_at_a_chosen_address_is_paged),
         SCENARIO(kernel_finds_the_words_of_locks),
         SCENARIO(process_still_has_a_single_thread),

@@ -103,6 +103,15 @@ fn scattered_pages_and_zeros_do_not_fill_the_cluster() {
 }
 
 #[test]
+fn the_parts_of_a_split_unit_are_fetched_together() {
+    let hosts = small_hosts("split");
+    let line = format!("{SPREAD} --profile-json profile.json -- paging every_other_page_is_discarded");
+    finish(&hosts, start(&hosts, &line), 0);
+    let profile: Value = serde_json::from_str(&hosts.read("host0/profile.json")).unwrap();
+    assert!(profile["far_memory"]["fetched_bytes"].as_u64().unwrap() < 4 * 96 * MIB, "{profile}");
+}
+
+#[test]
 fn processes_and_large_calls_stay_within_a_control_group() {
     // Only the group limits the job here.
     let hosts = hosts_with_memory("cgroup", ["1G", "1G"]);
@@ -179,7 +188,13 @@ fn lost_units_end_the_job() {
     signal(further, Signal::KILL);
     let printed = finish(&hosts, job, FAILED);
     assert_eq!(printed.stdout, "filled\n");
-    printed.assert_reported_once(&["the job failed", "on another node is lost"]);
+    printed.assert_reported_once(&["the job failed"]);
+    // The launcher may notice the failure of the node before the program does.
+    assert!(
+        ["is lost", "node further has failed"].iter().any(|it| printed.stderr.contains(it)),
+        "{}",
+        printed.stderr
+    );
 }
 
 #[test]
@@ -187,9 +202,13 @@ fn a_damaged_unit_ends_the_job() {
     let hosts = small_hosts("damaged");
     let job = start(&hosts, &format!("{SPREAD} -- paging pause_with_far_memory"));
     hosts.wait_for_output("filled");
-    // The file has no name any more. This changes some units in the way in which faulty memory could.
-    let script = "for file in $(find /proc/[0-9]*/fd -lname '/tmp/dsm/*(deleted)' 2>/dev/null); do
-        [ $(stat -L -c %b $file) -lt 65536 ] || dd if=/dev/zero of=$file bs=1M count=32 conv=notrunc,fsync; done";
+    // The file has no name, but is the last on the mount that the program has opened. This changes some units
+    // in the way in which faulty memory could.
+    let script = "for process in $(grep -lzx \"SANDBOX=$SANDBOX\" /proc/[0-9]*/environ 2>/dev/null); do
+            [ \"$(cat ${process%environ}comm)\" != paging ] || files=${process%environ}fd
+        done
+        file=$(find $files -lname '/tmp/dsm/*' | sort -V | tail -1)
+        dd if=/dev/zero of=$file bs=1M count=32 conv=notrunc,fsync";
     run(hosts.command(0, "sh -ec").arg(script)).unwrap();
     let printed = finish(&hosts, job, FAILED);
     assert_eq!(printed.stdout, "filled\n");

@@ -20,7 +20,15 @@ const KEEPS_MOVING: &str = "MOVES=1";
 
 /// Starts hosts that have the program `NAME.c`, which is compiled without OpenMP.
 fn hosts_with(test: &str, name: &str) -> Hosts {
-    let hosts = Hosts::new(test);
+    compile(Hosts::new(test), name)
+}
+
+/// Does the same for a program that would be paged on the usual nodes.
+fn roomy_hosts_with(test: &str, name: &str) -> Hosts {
+    compile(Hosts::with_memory(test, ["2G", "2G"]), name)
+}
+
+fn compile(hosts: Hosts, name: &str) -> Hosts {
     hosts.compile_without_openmp(&format!("bin/{name}"), &format!("gcc {name}.c -DAWAY"));
     hosts
 }
@@ -184,7 +192,7 @@ fn rank_0_does_not_keep_the_memory_of_an_away_process() {
 #[test]
 fn eight_workers_share_what_they_inherit() {
     const TABLE_KIB: u64 = 256 << 10;
-    let hosts = hosts_with("inherited-table", "away");
+    let hosts = roomy_hosts_with("inherited-table", "away");
     for scenario in ["table_of_a_parent_on_rank_0", "table_of_a_parent_that_is_away"] {
         let mut launchers = hosts.launch("", &format!("{REMOTE} away {scenario}"));
         let workers = printed_pids(&hosts);
@@ -205,7 +213,7 @@ fn computing_process_leaves_by_default_only_if_rank_0_is_full() {
 
 #[test]
 fn process_returns_before_its_worker_runs_out_of_mappings() {
-    hosts_with("many-mappings", "away").assert_native_output(
+    roomy_hosts_with("many-mappings", "away").assert_native_output(
         "",
         REMOTE,
         "away worker_does_not_run_out_of_mappings",

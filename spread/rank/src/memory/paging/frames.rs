@@ -114,9 +114,18 @@ impl Frames {
 
     /// Returns a spare frame, or else one with new memory for so many bytes.
     pub(super) fn take(&mut self, bytes: usize) -> Frame {
-        if let Some(address) = self.spare.pop() {
-            return Frame { address, populated: UNIT_BYTES };
+        match self.spare.pop() {
+            Some(address) => Frame { address, populated: UNIT_BYTES },
+            None => self.allocate(bytes),
         }
+    }
+
+    /// Does the same for a unit that may keep its frame for long.
+    pub(super) fn take_exactly(&mut self, bytes: usize) -> Frame {
+        if bytes == UNIT_BYTES { self.take(bytes) } else { self.allocate(bytes) }
+    }
+
+    fn allocate(&mut self, bytes: usize) -> Frame {
         let mut frame = self.take_empty();
         memory::populate(&(frame.address..frame.address + bytes));
         self.set_populated(&mut frame, bytes);
@@ -238,8 +247,7 @@ impl Frames {
 
     /// Protects pages of the program and copies them. Returns `None` if they cannot be read.
     pub(super) fn duplicate(&mut self, range: Range<usize>) -> Option<Frame> {
-        let mut frame = self.take(range.len());
-        self.shorten(&mut frame, range.len());
+        let mut frame = self.take_exactly(range.len());
         if self.read(range.clone(), frame.bytes(range.len())) {
             return Some(frame);
         }

@@ -283,12 +283,15 @@ impl Pager {
     /// mapped to `store`, with its address in the program.
     pub(super) fn hand_over(&mut self, range: Range<usize>, store: &impl Fn(Range<usize>, usize)) {
         self.drain();
-        let mut far = self.units.select(&range, |unit| matches!(unit.place, Place::Far)).into_iter();
+        let mut far = self.units.select(&range, Unit::is_far).into_iter();
         let mut parked = self.units.select(&range, |unit| matches!(unit.place, Place::Parked(_)));
         loop {
             let next: Vec<_> = far.by_ref().take(BATCH_UNITS).collect();
             for start in &next {
-                self.fetch(*start, false);
+                // It may have arrived with another part of its unit.
+                if self.units.find(*start).is_some_and(|(_, unit)| unit.is_far()) {
+                    self.fetch(*start, false);
+                }
             }
             self.store.flush();
             for start in parked {

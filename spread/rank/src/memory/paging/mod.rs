@@ -34,7 +34,7 @@ pub(crate) use pins::Pin;
 use rangemap::RangeSet;
 pub(crate) use reclaimer::{number_descriptors, without_reclaimer};
 use rustix::io::{Errno, Result};
-use units::{Place, Sharing};
+use units::Sharing;
 pub(crate) use vfork::serve_vfork;
 use wait::Waiters;
 
@@ -275,7 +275,7 @@ pub(crate) struct Contents {
 pub(crate) fn contents_of(range: &Range<usize>) -> Contents {
     let mut contents = Contents::default();
     for (part, unit) in lock(&STATE).pager.iter().flat_map(|pager| pager.units.overlapping(range)) {
-        let list = if matches!(unit.place, Place::Far) { &mut contents.far } else { &mut contents.resident };
+        let list = if unit.is_far() { &mut contents.far } else { &mut contents.resident };
         list.push(overlap(&part, range));
     }
     contents

@@ -209,7 +209,7 @@ impl Pager {
     }
 
     fn bring_in(&mut self, start: usize, fault: Fault, attempt: &mut Attempt) -> bool {
-        if matches!(self.units.find(start), Some((_, Unit { place: Place::Far, .. }))) {
+        if self.units.find(start).is_some_and(|(_, unit)| unit.is_far()) {
             let totals = self.units.totals();
             let is_crowded = totals.awaited > totals.resident() / AWAITED_PARTS && !self.store.is_idle();
             if is_crowded || !self.make_frame() {
@@ -261,15 +261,37 @@ impl Pager {
             WINDOW_UNITS_MAX.min(self.units.totals().resident() / PIPELINE_PARTS / UNIT_BYTES).max(1);
         let forecast = self.streams.observe(address / UNIT_BYTES, window);
         for block in forecast.blocks {
-            for start in
-                self.units.select(&block_of(block * UNIT_BYTES), |unit| matches!(unit.place, Place::Far))
-            {
-                if self.has_frame() {
+            for start in self.units.select(&block_of(block * UNIT_BYTES), Unit::is_far) {
+                let is_arriving = |unit: &Unit| matches!(unit.place, Place::Arriving);
+                if self.other_parts(start, is_arriving).is_empty() && self.has_frame() {
                     self.fetch(start, false);
                 }
             }
         }
         forecast.is_established
+    }
+
+    /// Returns the units that were stored together with one, before a call split them. Each comes with its
+    /// offset in the frame that is fetched for any of them.
+    fn other_parts(&self, start: usize, is_wanted: impl Fn(&Unit) -> bool) -> Vec<(usize, usize)> {
+        let (_, unit) = self.units.find(start).expect("the unit exists");
+        let backing = unit.backing.as_ref().expect("the unit is stored");
+        let surroundings = backing.surroundings(start);
+        let others = self.units.overlapping(&surroundings);
+        let others = others.filter(|(range, other)| range.start != start && is_wanted(other));
+        others
+            .filter_map(|(range, other)| Some((range.start, backing.offset_of(other.backing.as_ref()?)?)))
+            .collect()
+    }
+
+    /// Keeps each part of a split unit from fetching the whole again.
+    fn park_other_parts(&mut self, start: usize, fetched: &mut Frame) {
+        for (start, offset) in self.other_parts(start, Unit::is_far) {
+            let unit = self.units.take(start);
+            let mut frame = self.frames.take_exactly(unit.bytes);
+            frame.bytes(unit.bytes).copy_from_slice(&fetched.bytes(offset + unit.bytes)[offset..]);
+            self.units.put_last(start, Unit { place: Place::Parked(frame), ..unit });
+        }
     }
 
     /// Applies what the store has completed. Returns whether there was anything.
@@ -279,6 +301,7 @@ impl Pager {
         for event in events {
             match event {
                 Event::Fetched { start, mut frame } => {
+                    self.park_other_parts(start, &mut frame);
                     let unit = self.units.take(start);
                     unit.backing.as_ref().expect("a far unit is stored").extract(&mut frame, unit.bytes);
                     self.frames.shorten(&mut frame, unit.bytes);
@@ -322,8 +345,7 @@ impl Pager {
         while !self.make_frame() {
             self.await_store();
         }
-        let mut frame = self.frames.take(range.len());
-        self.frames.shorten(&mut frame, range.len());
+        let mut frame = self.frames.take_exactly(range.len());
         fill(frame.bytes(range.len()));
         self.units.put_last(
             range.start,

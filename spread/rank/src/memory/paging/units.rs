@@ -63,6 +63,10 @@ impl Unit {
         matches!(self.place, Place::Mapped(_) | Place::Scanned)
     }
 
+    pub(super) fn is_far(&self) -> bool {
+        matches!(self.place, Place::Far)
+    }
+
     pub(super) fn is_shared(&self) -> bool {
         matches!(self.place, Place::Mapped(Sharing::Bequeathed | Sharing::Inherited))
     }

@@ -87,6 +87,17 @@ impl Backing {
         self.record.bytes
     }
 
+    /// Returns the addresses at which the other parts of a unit that has been split may still be.
+    pub(super) fn surroundings(&self, start: usize) -> Range<usize> {
+        let first = start.saturating_sub(self.offset);
+        first..first + self.record.bytes
+    }
+
+    /// Returns where another unit is in the frame that is fetched for this one, if it is there.
+    pub(super) fn offset_of(&self, other: &Self) -> Option<usize> {
+        Arc::ptr_eq(&self.record, &other.record).then_some(other.offset)
+    }
+
     /// Moves the unit's bytes to the start of the frame that has been fetched for it.
     pub(super) fn extract(&self, frame: &mut Frame, bytes: usize) {
         if self.offset > 0 {
