@@ -208,8 +208,9 @@ static void copy_through_a_file(struct region *region) {
     struct span from = choose_span(region);
     size_t to = below(region->count - from.count + 1);
     ssize_t bytes = from.count * PAGE;
-    int file = open(".", O_RDWR | O_TMPFILE, 0600);
-    CHECK(write(file, region->pages[from.start], bytes) == bytes);
+    char name[] = "paging.XXXXXX";
+    int file = mkstemp(name);
+    CHECK(unlink(name) == 0 && write(file, region->pages[from.start], bytes) == bytes);
     CHECK(pread(file, region->pages[to], bytes, 0) == bytes && close(file) == 0);
     memmove(region->tags + to, region->tags + from.start, from.count * sizeof *region->tags);
 }

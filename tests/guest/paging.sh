@@ -18,10 +18,10 @@ group=/sys/fs/cgroup/job
 [ -e /sys/fs/cgroup/cgroup.controllers ] || mount -t cgroup2 none /sys/fs/cgroup
 echo +memory >/sys/fs/cgroup/cgroup.subtree_control
 mkdir $group
-echo 64M >$group/memory.max
+echo 80M >$group/memory.max
 (
     echo 0 >$group/cgroup.procs
-    export MIB=48 STEPS=0
+    export MIB=64 STEPS=0
     exec "$scifs" spread --mount dsm --timeout 300 -- "$paging" fill_and_check threads_fork_and_remap
 ) 2>&1 | tee printed
 grep -qx "ok threads_fork_and_remap" printed
