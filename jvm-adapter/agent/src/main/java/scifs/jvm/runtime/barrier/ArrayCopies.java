@@ -11,6 +11,7 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Changes;
+import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Pressure;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.object.Jdk;
@@ -69,7 +70,9 @@ public final class ArrayCopies {
 
   /** Returns whether a copy must be shared too, so that unresolved references can stay so. */
   public static boolean isLargeAndShared(Object[] array, int newLength) {
-    return Marks.ofArray(array) < 0 && Pressure.areTooManyToLoad(newLength);
+    // Each element may be an array that is just too small to be paged.
+    return Marks.ofArray(array) < 0
+        && Pressure.areTooManyToLoad(newLength, Materializer.PAGED_BYTES_MIN);
   }
 
   /** Grows a shared list without loading its elements, which may not fit the JVM's heap. */

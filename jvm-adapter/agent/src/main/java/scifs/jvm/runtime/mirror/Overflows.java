@@ -5,6 +5,8 @@ import static scifs.jvm.runtime.heap.Heap.U;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.rewrite.Names;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -20,6 +22,8 @@ import scifs.jvm.runtime.object.Jdk;
 public final class Overflows {
   private static final long NOTE = Jdk.offset(StackOverflowError.class, Names.OVERFLOW_NOTE);
 
+  private static volatile boolean hasExplained;
+
   private Overflows() {}
 
   @OnEntry("java/lang/Thread.dispatchUncaughtException")
@@ -27,7 +31,7 @@ public final class Overflows {
     if (error instanceof StackOverflowError) {
       note();
     } else if (error instanceof OutOfMemoryError exhaustion) {
-      Pressure.explain(exhaustion);
+      explain(exhaustion);
     }
   }
 
@@ -44,5 +48,25 @@ public final class Overflows {
   /** Removes the note. The stores of every thread that has left it are visible afterwards. */
   static void clear() {
     U.putBooleanVolatile(StackOverflowError.class, NOTE, false);
+  }
+
+  /** Says what to change, the first time that a thread dies because the JVM's own heap is full. */
+  private static void explain(OutOfMemoryError error) {
+    String message = error.getMessage();
+    if (hasExplained || message == null || !message.startsWith("Java heap space")) {
+      return;
+    }
+    hasExplained = true;
+    try {
+      Native.warn(
+          "scifs: "
+              + Heap.jvmName()
+              + " has filled its heap of "
+              + (Runtime.getRuntime().maxMemory() >> 20)
+              + " MiB; raise -Xmx if its machine has room, or store large structures in a static"
+              + " field before you fill them, so that they can move to the cluster's memory");
+    } catch (OutOfMemoryError e) {
+      // The program's handler must still get the original error.
+    }
   }
 }

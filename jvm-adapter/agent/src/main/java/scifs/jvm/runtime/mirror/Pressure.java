@@ -57,8 +57,6 @@ public final class Pressure {
 
   private static volatile boolean isSpilling;
 
-  private static volatile boolean hasExplained;
-
   /** The heap was this full after a relief. Another one must wait until it has grown further. */
   private static long floorBytes;
 
@@ -88,13 +86,9 @@ public final class Pressure {
     return isSpilling;
   }
 
-  /**
-   * Returns whether so many shared objects might not fit the JVM's heap at once. Each may be an
-   * array that is just too small to be paged.
-   */
-  public static boolean areTooManyToLoad(int count) {
-    return isSpilling
-        && (count > LOADED_MAX || count * Materializer.PAGED_BYTES_MIN > MAX_BYTES / 6);
+  /** Returns whether so many shared objects of up to a size might not fit the heap at once. */
+  public static boolean areTooManyToLoad(int count, long bytesEach) {
+    return isSpilling && (count > LOADED_MAX || count * bytesEach > MAX_BYTES / 6);
   }
 
   /** Follows the creation of a collection's large table, after which it will grow further. */
@@ -189,26 +183,6 @@ public final class Pressure {
     do {
       Eviction.evictAll();
     } while (Naming.wantedCount() > 0);
-  }
-
-  /** Says what to change, the first time that a thread dies because the JVM's own heap is full. */
-  static void explain(OutOfMemoryError error) {
-    String message = error.getMessage();
-    if (hasExplained || message == null || !message.startsWith("Java heap space")) {
-      return;
-    }
-    hasExplained = true;
-    try {
-      Native.warn(
-          "scifs: "
-              + Heap.jvmName()
-              + " has filled its heap of "
-              + (MAX_BYTES >> 20)
-              + " MiB; raise -Xmx if its machine has room, or store large structures in a static"
-              + " field before you fill them, so that they can move to the cluster's memory");
-    } catch (OutOfMemoryError e) {
-      // The program's handler must still get the original error.
-    }
   }
 
   /** Operations that add mirrors call this before they take the heap's lock. */
