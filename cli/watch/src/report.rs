@@ -140,7 +140,7 @@ impl Sampler {
     fn report(&mut self, mountpoint: String, Sample { nodes, cluster, mut files }: Sample) -> Report {
         self.counters.retain(|number, _| nodes.iter().any(|sample| sample.node.number == *number));
         let mut deltas = BTreeMap::new();
-        for NodeSample { node, counters } in &nodes {
+        for NodeSample { node, counters, .. } in &nodes {
             if let Some(now) = counters {
                 let before = self.counters.insert(node.number, now.clone());
                 deltas.insert(node.number, Delta::new(before.as_ref().unwrap_or(now), now));
@@ -216,7 +216,7 @@ mod tests {
             let name = format!("n{number}");
             let address = String::new();
             let node = NodeInfo { number, name, address, state: NodeState::Up, votes: true, leads: false };
-            NodeSample { node, counters: Some(counters) }
+            NodeSample { node, counters: Some(counters), job_note: None }
         };
         let idle = Counters { clock_ns: seconds * 1_000_000_000, ..Counters::default() };
         let received_bytes = [(1, received)].into();

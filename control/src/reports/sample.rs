@@ -28,6 +28,9 @@ pub struct NodeSample {
     pub node: NodeInfo,
     /// Absent unless the node answered.
     pub counters: Option<Counters>,
+    /// What the job that owns the node says about its processes there. The daemons only pass this text on, and
+    /// not to other users.
+    pub job_note: Option<String>,
 }
 
 /// A member's totals. Rates are the differences between two samples.

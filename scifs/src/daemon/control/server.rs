@@ -163,6 +163,11 @@ fn observe(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             report.pages_hidden = hidden.map(|(_, offset, end)| pages(end - offset)).sum();
             report.rolled_back.retain(|inode| readable.contains(inode));
         }
+        Response::Sample(sample) => {
+            for node in &mut sample.nodes {
+                node.job_note = None;
+            }
+        }
         _ => {}
     }
     Ok(response)

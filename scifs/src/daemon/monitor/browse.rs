@@ -7,14 +7,20 @@ use scifs_control::reports::browse::{Files, ListedEntry, Listing, PageMap, Selec
 use super::limits::{LISTING_ENTRIES_MAX, MAP_BUCKETS_MAX};
 use super::member::MapQuery;
 use super::paths::{Paths, Viewer, is_child};
-use super::{name_order, query_all};
+use super::{Monitor, name_order, query_all};
 use crate::namespace::{Inode, Kind, Query, QueryResult, ROOT, pages};
 use crate::services::Services;
 
-pub(super) fn collect(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, at: Selection) -> Files {
+pub(super) fn collect(
+    monitor: &Monitor,
+    services: &Services,
+    viewer: &Viewer<'_>,
+    paths: &mut Paths,
+    at: Selection,
+) -> Files {
     let listing = list(viewer, paths, at.directory.unwrap_or(ROOT), at.after);
     let first = || Some(listing.as_ref()?.entries.iter().find(|entry| entry.size.is_some())?.inode);
-    let map = at.file.or_else(first).and_then(|inode| map(services, viewer, paths, inode));
+    let map = at.file.or_else(first).and_then(|inode| map(monitor, services, viewer, paths, inode));
     Files { listing, map }
 }
 
@@ -34,7 +40,13 @@ fn list(viewer: &Viewer<'_>, paths: &mut Paths, directory: Inode, after: u64) ->
     Some(Listing { path, parent: (directory != ROOT).then_some(parent), entries: entries.collect(), next })
 }
 
-fn map(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode) -> Option<PageMap> {
+fn map(
+    monitor: &Monitor,
+    services: &Services,
+    viewer: &Viewer<'_>,
+    paths: &mut Paths,
+    inode: Inode,
+) -> Option<PageMap> {
     let Ok(QueryResult::File(info)) = services.namespace.query_local(&Query::File { inode }) else {
         return None;
     };
@@ -46,7 +58,7 @@ fn map(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode
     let bucket_pages = u32::try_from(pages(size).div_ceil(MAP_BUCKETS_MAX as u64).max(1)).ok()?;
     let buckets = pages(size).div_ceil(bucket_pages.into()) as u16;
     let query = MapQuery { inode, bucket_pages: bucket_pages.try_into().ok()?, buckets };
-    let members = query_all(services, &query).into_iter();
+    let members = query_all(monitor, services, &query).into_iter();
     let mut members: Vec<_> = members.map(|(member, map)| (member.name, map.map(|map| map.0))).collect();
     members.sort_by_cached_key(|(name, _)| name_order(name));
     let consistency = info.consistency;

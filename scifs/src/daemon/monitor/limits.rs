@@ -34,5 +34,8 @@ pub(super) const PAUSE_FACTOR: u32 = 200;
 /// How long a request that is made only once waits for the end of such a pause.
 pub(super) const PAUSE_WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// A longer note about a job is left out of a member's reply.
+pub(super) const JOB_NOTE_BYTES_MAX: usize = 4096;
+
 /// The links that drop large packets in the sample of one member.
 pub(super) const STALLED_PEERS_MAX: usize = 16;

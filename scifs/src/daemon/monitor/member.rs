@@ -9,8 +9,10 @@ use scios::Nanos;
 use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
+use super::Monitor;
 use super::limits::{
-    HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX, SLOW_MAPPINGS_MAX, STALLED_PEERS_MAX,
+    HOT_FILES_MAX, HOT_IDLE_MAX, JOB_NOTE_BYTES_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX, SLOW_MAPPINGS_MAX,
+    STALLED_PEERS_MAX,
 };
 use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
@@ -34,7 +36,7 @@ impl Request for MapQuery {
 
 /// A request that a member answers from its own state, without waiting.
 pub(super) trait MemberQuery: Request + Send {
-    fn evaluate(&self, services: &Services) -> Self::Reply;
+    fn evaluate(&self, monitor: &Monitor, services: &Services) -> Self::Reply;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,6 +58,9 @@ pub(super) struct MemberSample {
     /// The addresses of the nodes whose link to the member drops large packets.
     #[serde(with = "Bounded::<STALLED_PEERS_MAX>")]
     pub(super) stalled_peers: Vec<String>,
+    /// This is empty unless the member belongs to a job.
+    #[serde(with = "Bounded::<JOB_NOTE_BYTES_MAX>")]
+    pub(super) job_note: String,
 }
 
 /// The number by which the words of mutexes in a file refer to a process.
@@ -95,7 +100,7 @@ pub(super) fn contention_by_file(
 }
 
 impl MemberQuery for SampleQuery {
-    fn evaluate(&self, services: &Services) -> MemberSample {
+    fn evaluate(&self, monitor: &Monitor, services: &Services) -> MemberSample {
         let pager = &services.pager;
         let memory = services.memory.status();
         let counters = Counters {
@@ -120,6 +125,7 @@ impl MemberQuery for SampleQuery {
         });
         let mut stalled_peers = services.peers.rpc().fabric().stalled_peers();
         stalled_peers.truncate(STALLED_PEERS_MAX);
+        let job_note = monitor.job_reporter.get().and_then(|reporter| (reporter.0)());
         MemberSample {
             counters,
             hot: contention_by_file(hot, u64::saturating_add),
@@ -128,6 +134,7 @@ impl MemberQuery for SampleQuery {
             claims: claims.collect(),
             slow: services.slow_path.list(SLOW_MAPPINGS_MAX, Nanos::monotonic()),
             stalled_peers,
+            job_note: job_note.filter(|note| note.len() <= JOB_NOTE_BYTES_MAX).unwrap_or_default(),
         }
     }
 }
@@ -144,7 +151,7 @@ pub(super) struct MapQuery {
 pub(super) struct MemberMap(#[serde(with = "Bounded::<MAP_BUCKETS_MAX>")] pub(super) Vec<Bucket>);
 
 impl MemberQuery for MapQuery {
-    fn evaluate(&self, services: &Services) -> MemberMap {
+    fn evaluate(&self, _: &Monitor, services: &Services) -> MemberMap {
         let count = usize::from(self.buckets).min(MAP_BUCKETS_MAX);
         let pages = services.pager.queries().page_map(self.inode, self.bucket_pages, count);
         let mut buckets: Vec<_> = pages.into_iter().map(|pages| Bucket { pages, moves: 0 }).collect();
@@ -176,10 +183,12 @@ mod tests {
         let claim = [1, 2, 20, 21];
         let slow = [1, 2, 22, 23, 24, 1];
         let stalled = [1, 1, b'a'];
-        let bytes = [&counters[..], &hot, &lock, &wait, &claim, &slow, &stalled].concat();
+        let job_note = [1, b'j'];
+        let bytes = [&counters[..], &hot, &lock, &wait, &claim, &slow, &stalled, &job_note].concat();
         let sample: MemberSample = from_bytes(&bytes).unwrap();
         let mapping = SlowMapping { inode: 2, pid: 22, faults: 23, idle_seconds: 24, excludes_readers: true };
         assert_eq!(sample.stalled_peers, ["a"]);
+        assert_eq!(sample.job_note, "j");
         assert_eq!(sample.slow, [mapping]);
         let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
         assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));

@@ -15,6 +15,7 @@ mod paths;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -50,6 +51,15 @@ pub struct Monitor {
     /// Counting these visits every extent, so a large file system gets an earlier result.
     replication: Mutex<(Throttle, ReplicationTotals)>,
     unavailable_pages: Mutex<(Throttle, u64)>,
+    job_reporter: OnceLock<JobReporter>,
+}
+
+struct JobReporter(Box<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl fmt::Debug for JobReporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JobReporter")
+    }
 }
 
 impl Monitor {
@@ -60,7 +70,13 @@ impl Monitor {
             paths: Mutex::default(),
             replication: Mutex::default(),
             unavailable_pages: Mutex::default(),
+            job_reporter: OnceLock::new(),
         })
+    }
+
+    /// Adds a note to each sample of this node, if `reporter` returns one. It must not access the mount.
+    pub fn report_job_with(&self, reporter: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        self.job_reporter.get_or_init(|| JobReporter(Box::new(reporter)));
     }
 
     /// Answers the queries that arrive at the endpoint of a new incarnation.
@@ -73,7 +89,7 @@ impl Monitor {
     /// Samples all members. Returns `None` while this node is rejoining.
     pub fn sample(&self, node: &Node, user: Credentials, access: Access) -> Option<Sample> {
         let services = self.services()?;
-        let replies = query_all(&services, &SampleQuery);
+        let replies = query_all(self, &services, &SampleQuery);
         let status = node.status();
         let answers = replies.iter().filter_map(|(member, reply)| Some((&*member.name, reply.as_ref()?)));
         let answers: Vec<_> = answers.collect();
@@ -101,7 +117,8 @@ impl Monitor {
                 (_, false) => NodeState::Up,
             };
             let node = NodeInfo { number, name, address, state, votes, leads };
-            nodes.push(NodeSample { node, counters: reply.map(|reply| reply.counters) });
+            let (counters, job_note) = reply.map(|reply| (reply.counters, reply.job_note)).unzip();
+            nodes.push(NodeSample { node, counters, job_note: job_note.filter(|note| !note.is_empty()) });
         }
         for absent in view.absent.iter().rev() {
             // A node that was restarted replaces its predecessor. A default name changes with each start.
@@ -114,7 +131,7 @@ impl Monitor {
                 let address = absent.address.clone();
                 let node =
                     NodeInfo { number, name, address, state: NodeState::Failed, votes: false, leads: false };
-                nodes.push(NodeSample { node, counters: None });
+                nodes.push(NodeSample { node, counters: None, job_note: None });
             }
         }
         nodes.sort_by_cached_key(|sample| name_order(&sample.node.name));
@@ -132,7 +149,13 @@ impl Monitor {
     /// Lists a directory and maps a file. Returns `None` while this node is rejoining.
     pub fn browse(&self, user: Credentials, access: Access, selection: Selection) -> Option<Files> {
         let services = self.services()?;
-        Some(browse::collect(&services, &viewer(&services, user, access), &mut self.paths.lock(), selection))
+        Some(browse::collect(
+            self,
+            &services,
+            &viewer(&services, user, access),
+            &mut self.paths.lock(),
+            selection,
+        ))
     }
 
     /// Returns those of the inodes that a user may read and reach by a path. Blocks briefly.
@@ -188,7 +211,8 @@ impl Monitor {
 
     fn respond<Q: MemberQuery>(self: &Arc<Self>, query: Q, responder: Responder<Q>) {
         let Some(services) = self.services() else { return responder.fail("it is still joining") };
-        responder.reply_from(&self.pool, move || query.evaluate(&services));
+        let monitor = Arc::clone(self);
+        responder.reply_from(&self.pool, move || query.evaluate(&monitor, &services));
     }
 }
 
@@ -232,9 +256,14 @@ fn name_order(name: &str) -> (String, usize, String) {
 }
 
 /// Returns all members, each with its reply if that came in time.
-fn query_all<Q: MemberQuery>(services: &Services, query: &Q) -> Vec<(Member, Option<Q::Reply>)> {
+fn query_all<Q: MemberQuery>(
+    monitor: &Monitor,
+    services: &Services,
+    query: &Q,
+) -> Vec<(Member, Option<Q::Reply>)> {
     let view = services.cluster.view();
-    let mut replies = BTreeMap::from([(services.cluster.status().id, Some(query.evaluate(services)))]);
+    let mut replies =
+        BTreeMap::from([(services.cluster.status().id, Some(query.evaluate(monitor, services)))]);
     replies.extend(services.peers.query(query, &[], REPLY_TIMEOUT));
     view.members().map(|member| (member.clone(), replies.remove(&member.id).flatten())).collect()
 }
