@@ -14,10 +14,13 @@ use std::path::{Path, PathBuf};
 use rustc_hash::FxBuildHasher;
 
 use crate::pid_of;
-use crate::sockets::runtime_dir;
+use crate::sockets::{is_private_dir, runtime_dir};
 
 /// The file system type of SciFS mounts.
 pub const MOUNT_TYPE: &str = "fuse.scifs";
+
+/// Starts the name of a job's mountpoint. The runtime directory of its node has the same path and an extension.
+pub const JOB_PREFIX: &str = "scifs-job-";
 
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
@@ -203,7 +206,23 @@ fn entries(dir: PathBuf) -> impl Iterator<Item = PathBuf> {
 
 /// Finds the control socket for a mount.
 pub fn socket_of(mounted: &MountEntry) -> Option<PathBuf> {
-    newest_socket(record_dirs(), mounted)
+    newest_socket(record_dirs().chain(runtime_dir_of_job(mounted)), mounted)
+}
+
+/// Finds the runtime directory of a job's mount, which only the job's own commands have in their environment.
+fn runtime_dir_of_job(mounted: &MountEntry) -> Option<PathBuf> {
+    let mountpoint = &mounted.mountpoint;
+    if !mountpoint.file_name()?.to_str()?.starts_with(JOB_PREFIX) {
+        return None;
+    }
+    // Looking up the mountpoint itself could block.
+    let is_beside = |dir: &PathBuf| dir.extension().is_some() && dir.with_extension("") == *mountpoint;
+    // Hosts that share `TMPDIR` see each other's directories, and may use the same device number.
+    let is_live = |dir: &PathBuf| {
+        std::fs::read_link(dir.join(record_name(&mounted.device)))
+            .is_ok_and(|socket| pid_of(&socket).is_some())
+    };
+    entries(mountpoint.parent()?.into()).filter(is_beside).find(|dir| is_private_dir(dir) && is_live(dir))
 }
 
 /// Finds the running nodes that were started for `mountpoint`, even if they are no longer mounted.
