@@ -5,6 +5,7 @@
 //! - [`with_cluster`] runs any command on a private cluster that the ranks form themselves.
 //! - [`hosts`] starts the ranks of those three through ssh.
 //! - [`hosted`] runs one node of a private cluster whose hosts belong to Ray or Dask.
+//! - [`watch`] finds the user's jobs, and measures them for `scifs status`, `top` and `dashboard`.
 
 mod children;
 mod cluster;
@@ -26,6 +27,7 @@ mod supervisor;
 mod sys;
 mod temporary;
 mod text;
+pub mod watch;
 pub mod with_cluster;
 
 use std::ffi::{CString, OsStr};

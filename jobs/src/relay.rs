@@ -46,14 +46,15 @@ impl Relay {
         Ok(Self { supervisor, children: Vec::new(), statuses: Vec::new() })
     }
 
-    /// Calls [`spawn_supervisor`], and returns the pipe.
+    /// Calls [`spawn_supervisor`], and returns the PID and the pipe.
     pub(crate) fn spawn(
         &mut self,
         subcommand: &str,
         adjust: impl FnOnce(&mut Command) -> &mut Command,
-    ) -> Result<&PipeWriter, CliError> {
+    ) -> Result<(u32, &PipeWriter), CliError> {
         self.children.push(spawn_supervisor(&mut self.supervisor, subcommand, adjust)?);
-        Ok(&self.children[self.children.len() - 1].1)
+        let (pid, pipe) = &self.children[self.children.len() - 1];
+        Ok((*pid, pipe))
     }
 
     /// Passes signals on until all children have exited, or this process's own launcher is killed. Returns

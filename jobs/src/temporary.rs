@@ -4,13 +4,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use scifs_command::CliError;
+use scifs_command::{CliError, nodes};
 use scifs_control::exit::Exit;
 use scifs_control::options::Options;
 use scifs_control::sockets::is_private_dir;
 use serde::{Deserialize, Serialize};
 
 use crate::error::IoContext;
+use crate::watch::Label;
 
 /// Starts and stops the clusters of `--nodes`.
 pub trait TemporaryClusters: Sync {
@@ -26,6 +27,7 @@ pub(crate) struct TemporaryCluster {
     dir: PathBuf,
     nodes: u32,
     options: Vec<String>,
+    label: Label,
 }
 
 impl TemporaryCluster {
@@ -34,7 +36,8 @@ impl TemporaryCluster {
         Options::load(options, None)?;
         crate::hosts::check_fuse().map_err(|message| CliError::Reported { message, exit: Exit::System })?;
         let dir = std::env::temp_dir().join(format!("scifs-{name}"));
-        Ok(Self { dir, nodes, options: with_default_size(options, nodes) })
+        let label = Label { is_on_one_machine: true, ..Label::of_this_command() };
+        Ok(Self { dir, nodes, options: with_default_size(options, nodes), label })
     }
 
     pub(crate) fn nodes(&self) -> u32 {
@@ -45,6 +48,14 @@ impl TemporaryCluster {
     pub(crate) fn start(&self, clusters: &dyn TemporaryClusters) -> Result<Vec<PathBuf>, CliError> {
         fs::DirBuilder::new().mode(0o700).create(&self.dir).context("create", &self.dir)?;
         clusters.start(&self.dir, self.nodes as usize, self.options.clone())
+    }
+
+    /// Lets the user watch a rank, which is the process `pid`. `path` is on the mount of its node.
+    pub(crate) fn publish(&self, path: &Path, rank: u32, pid: u32) {
+        // The job itself reports a node that has failed.
+        if let Ok(mounted) = nodes::of_path(path) {
+            self.label.publish(&self.dir, mounted.node.socket(), rank, pid);
+        }
     }
 
     /// Kills the nodes and removes the directory, if it exists.
@@ -90,7 +101,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("planted"), "").unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        let cluster = TemporaryCluster { dir: dir.path().into(), nodes: 1, options: Vec::new() };
+        let label = Label::of_this_command();
+        let cluster = TemporaryCluster { dir: dir.path().into(), nodes: 1, options: Vec::new(), label };
         cluster.remove(&Untouchable).unwrap();
     }
 }

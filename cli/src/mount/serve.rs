@@ -7,6 +7,7 @@ use scifs::daemon::control::RunningNode;
 use scifs::daemon::{Mount, Startup, StopReason};
 use scifs_control::mounts::MountRecord;
 use scifs_control::notify;
+use scifs_jobs::watch::Meter;
 
 use super::Plan;
 use super::guard::Guard;
@@ -35,6 +36,8 @@ pub(super) fn run(
     if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }
+    let meter = Meter::new(supervisor.socket(), mount.node().status().address);
+    mount.donor().monitor().report_job_with(move || meter.note());
     let observers = supervisor.admit_observers(mount.mountpoint());
     watch_unmount(&mount, &supervisor)?;
     let running = Arc::new(RunningNode::Mounted(Arc::clone(&mount)));

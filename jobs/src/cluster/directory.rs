@@ -10,13 +10,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use scifs_command::CliError;
+use scifs_control::mounts::JOB_PREFIX;
 use scifs_control::sockets;
 
 use super::error::ClusterError;
 use super::host_name;
 use crate::daemon::{Detach, remove_mount};
 
-const PREFIX: &str = "scifs-job-";
 /// A file in the runtime directory that the node's rank keeps locked. It holds the host's name, because
 /// `TMPDIR` may be shared without its locks being shared.
 const LOCK: &str = "lock";
@@ -30,7 +30,13 @@ pub(crate) struct Paths {
 
 impl Paths {
     pub(super) fn new(id: &str, node_rank: u32) -> Self {
-        Self::of_runtime(temp_dir().join(format!("{PREFIX}{id}.{node_rank}")))
+        Self::of_runtime(temp_dir().join(format!("{JOB_PREFIX}{id}.{node_rank}")))
+    }
+
+    /// Returns the control socket of the node, once that has started.
+    pub(crate) fn socket(&self) -> Option<PathBuf> {
+        let mut files = fs::read_dir(&self.runtime).ok()?.flatten().map(|entry| entry.path());
+        files.find(|path| sockets::name_of(path).is_some())
     }
 
     fn of_runtime(runtime: PathBuf) -> Self {
@@ -73,7 +79,8 @@ impl Directories {
     /// Takes over a runtime directory of this user and host whose rank has been killed.
     fn adopt(runtime: PathBuf) -> Option<Self> {
         // Looking up a mountpoint, which has no extension, could block.
-        let is_runtime = runtime.file_name()?.to_str()?.starts_with(PREFIX) && runtime.extension().is_some();
+        let is_runtime =
+            runtime.file_name()?.to_str()?.starts_with(JOB_PREFIX) && runtime.extension().is_some();
         if !is_runtime || !sockets::is_private_dir(&runtime) {
             return None;
         }

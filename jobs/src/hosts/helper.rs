@@ -193,7 +193,7 @@ fn run_rank(assignment: &Assignment, detach: Detach) -> Result<u8, CliError> {
     }
     let _oom = OomWatch::start();
     let mut relay = Relay::new(Supervisor::behind(io::stdin())?)?;
-    let pipe =
+    let (_, pipe) =
         relay.spawn(HELPER_COMMAND, |command| assignment.surroundings.apply(command.stdin(Stdio::null())))?;
     lines::send(pipe, assignment);
     match relay.wait().pop() {

@@ -30,6 +30,7 @@ use crate::error::IoContext;
 use crate::memory::{NodeMemory, Tenant, with_any_size};
 use crate::rendezvous::Place;
 use crate::text::complain;
+use crate::watch::Label;
 use crate::with_cluster::{Kind, Task};
 use error::require_all;
 use protocol::{Assignment, Request, Surroundings};
@@ -98,6 +99,7 @@ pub fn run(site: &Site, ranks: Ranks, detach: Detach) -> Result<(), CliError> {
             command,
             kind: if ranks.is_restartable { Kind::Restartable } else { Kind::OneProgram },
             grace: site.grace(),
+            label: Label::of_this_command(),
         },
         needs: ranks.needs,
     };
@@ -122,6 +124,8 @@ impl Job<'_> {
         let key = Key::random()?;
         let secret = Key::random()?;
         let user = UserIds::of_this_process();
+        let mut task = self.task.clone();
+        task.label.hosts = sessions.iter().map(|session| session.name().into()).collect();
         let mut assignments = Vec::new();
         for (rank, Preparation { surroundings, options }) in preparations.into_iter().enumerate() {
             let mut options = [transport.options.clone(), options].concat();
@@ -138,7 +142,7 @@ impl Job<'_> {
                     key,
                     endpoint: Endpoint { secret, listen: addresses[rank].ip },
                 },
-                task: self.task.clone(),
+                task: task.clone(),
                 surroundings,
             });
         }

@@ -199,7 +199,8 @@ pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> 
         std::process::exit(role::run(plan, Supervisor::new()?)?.into());
     }
     let mut relay = Relay::new(Supervisor::new()?)?;
-    lines::send(relay.spawn(HELPER_COMMAND, |command| command)?, &assignment);
+    let (_, pipe) = relay.spawn(HELPER_COMMAND, |command| command)?;
+    lines::send(pipe, &assignment);
     let status = relay.wait()[0];
     if status.success() {
         Survivor::report_success()?;

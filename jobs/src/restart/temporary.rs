@@ -23,21 +23,30 @@ pub(super) fn run(
 ) -> Result<u8, CliError> {
     let supervisor = Supervisor::behind(launcher)?;
     // The nodes detach themselves before the relay exists, so it does not adopt them.
-    let result =
-        cluster.start(clusters).and_then(|mountpoints| run_ranks(plan, mountpoints, Relay::new(supervisor)?));
+    let result = cluster
+        .start(clusters)
+        .and_then(|mountpoints| run_ranks(plan, cluster, mountpoints, Relay::new(supervisor)?));
     children::kill(&[], KILL_TIMEOUT);
     cluster.remove(clusters)?;
     result
 }
 
-fn run_ranks(plan: &Plan, mountpoints: Vec<PathBuf>, mut relay: Relay) -> Result<u8, CliError> {
+fn run_ranks(
+    plan: &Plan,
+    cluster: &TemporaryCluster,
+    mountpoints: Vec<PathBuf>,
+    mut relay: Relay,
+) -> Result<u8, CliError> {
     for (rank, mountpoint) in (0..).zip(mountpoints) {
         let state = mountpoint.join(&plan.state);
         let place = Place { rank, ..plan.place.clone() };
-        let assignment = Assignment::Rank(Plan { state, mountpoint, place, ..plan.clone() });
+        let assignment =
+            Assignment::Rank(Plan { state, mountpoint: mountpoint.clone(), place, ..plan.clone() });
         // Ranks that shared the input would each get an arbitrary part of it.
         let stdin = if rank == 0 { Stdio::inherit() } else { Stdio::null() };
-        lines::send(relay.spawn(HELPER_COMMAND, |command| command.stdin(stdin))?, &assignment);
+        let (pid, pipe) = relay.spawn(HELPER_COMMAND, |command| command.stdin(stdin))?;
+        cluster.publish(&mountpoint, rank, pid);
+        lines::send(pipe, &assignment);
     }
     // A supervisor that was killed or has lost its node does not know how the job has ended.
     let unknown = Exit::Failed.code();

@@ -207,6 +207,9 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             if let Some(process) = Process::from_pid(child.pid()) {
                 self.report(&Report::Spawned { rank, process, heap: heap.clone() });
             }
+            if let Cluster::Temporary(cluster) = &self.job.cluster {
+                cluster.publish(heap, rank, child.pid());
+            }
             self.first_pid.get_or_insert(child.pid());
             self.processes.push(child);
         }

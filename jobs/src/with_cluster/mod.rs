@@ -23,6 +23,7 @@ use crate::hosts::{self, HostList, Needs};
 use crate::oom::OomWatch;
 use crate::relay::Relay;
 use crate::supervisor::Supervisor;
+use crate::watch::Label;
 use crate::{children, rank, sys, text};
 
 pub use crate::daemon::Detach;
@@ -104,6 +105,7 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
         command: args.command.clone(),
         kind: if args.keep_going { Kind::IndependentCommands } else { Kind::Commands },
         grace: Duration::from_secs(args.grace.into()),
+        label: Label::of_this_command(),
     };
     if args.hosts.is_given() {
         let needs = Needs { program: args.command.first().cloned(), ..Needs::default() };

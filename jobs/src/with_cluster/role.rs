@@ -22,6 +22,7 @@ use crate::cluster::{Announcement, Change, Config, Input, JobCluster, LostRank, 
 use crate::failure::{Failure, exit_code, signal_code};
 use crate::supervisor::{Event, ReceivedSignal, Role, Supervisor, supervise};
 use crate::text::complain;
+use crate::watch::Label;
 use crate::{MOUNT_VARIABLE, children, rank, sys};
 
 /// How long to wait for the processes that a command has left behind before saying so.
@@ -39,6 +40,7 @@ pub(crate) struct Task {
     pub(crate) command: Vec<OsString>,
     pub(crate) kind: Kind,
     pub(crate) grace: Duration,
+    pub(crate) label: Label,
 }
 
 /// How the commands of a job depend on each other.
@@ -234,6 +236,9 @@ impl ClusterRank<'_> {
     }
 
     fn start_command(&mut self, paths: &Paths) {
+        if let Some(socket) = paths.socket() {
+            self.task.label.publish(&paths.mountpoint, &socket, self.config.place.rank, std::process::id());
+        }
         let program = &self.task.command[0];
         let mut command = Command::new(program);
         command
