@@ -86,9 +86,13 @@ extern "C" fn start() -> i32 {
     keep_buffers();
     report::open(settings.report);
     runners::IS_PROFILING.store(settings.options.is_profiling(), SeqCst);
-    let name = settings.options.program.file_name().unwrap_or_default();
-    rustix::thread::set_name(&CString::new(name.as_bytes()).unwrap_or_default()).or_fail("name the process");
+    rustix::thread::set_name(&process_name(&settings)).or_fail("name the process");
     if settings.rank == 0 { run_program(settings) } else { listener::serve(&settings) }
+}
+
+/// Returns the name that the kernel would give the program's process.
+fn process_name(settings: &Settings) -> CString {
+    CString::new(settings.options.program.file_name().unwrap_or_default().as_bytes()).unwrap_or_default()
 }
 
 /// Keeps this executable's malloc from returning the buffers of each message to the kernel, which would make the

@@ -410,7 +410,8 @@ impl Process {
         let key = Key::read(&self.settings.job_file).map_err(AttachError::Key)?;
         let shared = memory::shared();
         let tick = self.moves.interval(true);
-        let hello = Hello::Host { bytes: shared.bytes(), fixed: shared.fixed(), tick };
+        let name = crate::process_name(&self.settings);
+        let hello = Hello::Host { name, bytes: shared.bytes(), fixed: shared.fixed(), tick };
         let peer = Peer::attach(rank, &self.settings.endpoints[rank], &key, &hello)?;
         if peer.host.slack_bytes < Lineage::own_bytes() as i64 {
             return Err(DepartError::Room(rank));

@@ -50,7 +50,7 @@ impl Peers {
         let key = Key::read(&settings.job_file).map_err(AttachError::Key)?;
         let mut attempts = Vec::new();
         for (rank, addresses) in settings.endpoints.iter().cloned().enumerate().skip(1) {
-            let hello = Hello::Attach { suffix: suffix.into(), bytes };
+            let hello = Hello::Attach { name: crate::process_name(settings), suffix: suffix.into(), bytes };
             attempts.push(cpu::spawn_helper(move || Peer::attach(rank, &addresses, &key, &hello)));
         }
         let results: Vec<_> =

@@ -1,6 +1,7 @@
 //! The messages on a [link](crate::link). All ranks have the same version, so these need not be stable.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::ops::Range;
 
 use scifs_spread_policy::ThreadId;
@@ -17,14 +18,14 @@ use crate::memory::Inputs;
 use crate::runners::Usage;
 use crate::samples::Access;
 
-/// The first message from rank 0.
+/// The first message from rank 0. A worker takes the `name` of its process, for ps(1) and `scifs top`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Hello {
     /// Asks for a process that maps the file with this suffix and size. The answer is a [`Welcome`].
-    Attach { suffix: String, bytes: usize },
+    Attach { name: CString, suffix: String, bytes: usize },
     /// Asks for a process that holds the private memory of one that is away. Its threads return to rank 0
     /// after each `tick` of CPU time, in nanoseconds. The answer is a [`Welcome`].
-    Host { bytes: usize, fixed: Option<Range<usize>>, tick: i64 },
+    Host { name: CString, bytes: usize, fixed: Option<Range<usize>>, tick: i64 },
     /// Makes the rank accept no further connections. The answer is a [`Reply::Done`].
     Retire,
 }

@@ -53,13 +53,16 @@ pub(crate) fn serve(
 ) -> io::Result<()> {
     cpu::take_over();
     vdso::map();
+    if let Hello::Attach { name, .. } | Hello::Host { name, .. } = &hello {
+        rustix::thread::set_name(name)?;
+    }
     let prepared = match hello {
-        Hello::Attach { suffix, bytes } => {
+        Hello::Attach { suffix, bytes, .. } => {
             let setting = Setting::Shared(Table { rank: settings.rank, size: settings.size });
             let node = map_shared_memory(settings, &suffix, bytes).map_err(|error| error.to_string());
             node.map(|node| (setting, Some(node), None))
         }
-        Hello::Host { bytes, fixed, tick } => {
+        Hello::Host { bytes, fixed, tick, .. } => {
             let memory = Memory::new(bytes, fixed).map_err(|error| format!("it needs /proc: {error}"));
             memory.map(|memory| (Setting::Private { tick }, None, Some(memory)))
         }
