@@ -43,6 +43,9 @@ Examples:
   Run a program on the fast path (--verbose shows which path each mapping uses):
     scifs exec -- python3 job.py /dsm/data
 
+  See what your running job does on each of its hosts:
+    scifs status                           or: scifs top, scifs dashboard
+
   Watch the nodes, their traffic and who holds which lock:
     scifs top /dsm                         or, in a browser: scifs dashboard /dsm
 

@@ -96,6 +96,8 @@ def test_a_java_program_finds_a_jdk_on_each_host(hosts):
     assert (output, "".join(lines)) == (plain, BANNER)
     job = hosts.start(f"exec scifs java {HOSTS} -Xlog:gc:file=scifs/gc.log -jar app.jar wait")
     assert job.stdout.readline() == "ready\n", job.stderr.read()
+    status, _ = hosts.start("scifs status").communicate(timeout=TIMEOUT)
+    assert f"scifs java {HOSTS}" in status and "Locks" not in status
     job.terminate()
     assert job.stdout.readline() == "hook saw 3 processes\n"
     hosts.finish(job, 128 + signal.SIGTERM)

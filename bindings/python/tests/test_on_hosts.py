@@ -27,7 +27,8 @@ def test_the_cluster_has_its_options_and_ends_with_the_block_while_an_array_is_m
         assert a.sum() == 2000
         (name,) = cluster.nodes
         status = [scifs._command.find(), "status"]
-        assert name in subprocess.check_output(status, env=cluster.environment, text=True)
+        host = name.removesuffix("-0")
+        assert host in subprocess.check_output(status, env=cluster.environment, text=True)
         cluster.check()
     assert is_gone(cluster.mountpoint)
     cluster.stop()

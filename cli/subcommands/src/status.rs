@@ -1,4 +1,4 @@
-//! `scifs status`: shows the state of a local node and its view of the cluster.
+//! `scifs status`: shows the user's jobs, or the state of a local node and its view of the cluster.
 
 use scifs_command::text::{bytes, count};
 use scifs_command::{CliError, nodes, print, print_json};
@@ -7,6 +7,7 @@ use scifs_control::reports::checkpoint::StateStatus;
 use scifs_control::reports::damage::DamageDetail;
 use scifs_control::reports::departure::LeaveProgress;
 use scifs_control::reports::status::{MountStatus, ReplicationTotals, Status};
+use scifs_jobs::watch::{self, RunningJob};
 use scios::memory::SpillStatus;
 use scios::metrics::{Snapshot, Value};
 use scios::node::{MemberStatus, NodeStatus};
@@ -17,12 +18,16 @@ use crate::progress::{age, contents};
 /// The name of the FUSE request latency histogram.
 const REQUESTS: &str = "scifs_fuse_request_ns";
 
-/// Show a local node's cluster, memory, mount and statistics
+/// Show your jobs, or a local node's cluster, memory and statistics
+///
+/// For each of your jobs on this host, measures for a second what its hosts are doing, and whether it gains from
+/// them. If you also run a node that belongs to no job, shows that node, and only names the jobs.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Node name, mountpoint or control socket path (default: the only local node)
+    /// Job ID, node name, mountpoint or control socket path (default: your jobs, or the only local node)
+    #[arg(value_name = "JOB|NODE")]
     node: Option<String>,
-    /// Print JSON, including all metrics
+    /// Print JSON, including all metrics of a node
     #[arg(long)]
     json: bool,
 }
@@ -39,6 +44,18 @@ struct Report {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    let jobs = match &args.node {
+        Some(id) => watch::job_with_id(id).into_iter().collect(),
+        None => watch::running_jobs(),
+    };
+    // What a script learns about a permanent node must not depend on whether a job happens to run.
+    let shows_jobs = !jobs.is_empty() && (args.node.is_some() || !has_node_besides(&jobs));
+    if shows_jobs {
+        return scifs_watch::status::print_jobs(&jobs, args.json);
+    }
+    for RunningJob { id, .. } in &jobs {
+        eprintln!("scifs: you also have a job on this host; show it with: scifs status {id}");
+    }
     let node = nodes::resolve_or_observe(args.node.as_deref())?;
     let mut report = Report { status: node.status()?, ..Report::default() };
     // This request involves the other members, and fails while the node is rejoining.
@@ -52,6 +69,10 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         print(&describe(&report));
     }
     Ok(())
+}
+
+fn has_node_besides(jobs: &[RunningJob]) -> bool {
+    nodes::running().iter().any(|node| jobs.iter().all(|job| job.node.socket() != node.socket()))
 }
 
 fn describe(report: &Report) -> String {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Target;
-use super::report::{Activity, Health, Report, Sampler};
+use super::Subject;
+use super::report::{Activity, Condition, Report, Sampler};
 use scifs_command::CliError;
 
 pub(crate) const HISTORY_SAMPLES_MAX: usize = 300;
@@ -24,25 +24,31 @@ pub(crate) struct Feed {
     updated: Instant,
     /// Why the latest sample failed.
     error: Option<String>,
+    has_ended: bool,
 }
 
 impl Feed {
-    /// Takes the first sample, and continues until the process exits. Calls `notify` after each attempt.
+    /// Takes the first sample, and continues until the process exits or the job ends. Calls `notify` after
+    /// each attempt.
     pub(crate) fn start(
-        target: &Target,
+        subject: Subject,
+        interval: Duration,
         notify: impl Fn() + Send + 'static,
     ) -> Result<Arc<Mutex<Self>>, CliError> {
-        let mut sampler = Sampler::new(&target.mountpoint);
-        let interval = target.interval;
+        let mut sampler = Sampler::new(subject.clone());
         let report = Arc::new(sampler.sample()?);
         let history = VecDeque::new();
-        let feed =
-            Arc::new(Mutex::new(Self { interval, report, history, updated: Instant::now(), error: None }));
+        let feed = Self { interval, report, history, updated: Instant::now(), error: None, has_ended: false };
+        let feed = Arc::new(Mutex::new(feed));
         let shared = Arc::clone(&feed);
         std::thread::spawn(move || {
             loop {
                 std::thread::sleep(interval);
                 let result = sampler.sample();
+                if result.is_err() && subject.has_ended() {
+                    shared.lock().has_ended = true;
+                    return notify();
+                }
                 shared.lock().update(result);
                 notify();
             }
@@ -57,17 +63,23 @@ impl Feed {
             self.history.pop_front();
         }
         self.updated = Instant::now();
-        self.history.push_back((self.updated, report.total));
+        self.history.push_back((self.updated, report.plotted()));
         self.report = Arc::new(report);
     }
 
-    /// Returns the health and the problems. The health is unknown while the report is out of date.
-    pub(crate) fn health(&self) -> (Option<Health>, Vec<String>) {
+    /// Returns the condition and the problems.
+    pub(crate) fn condition(&self) -> (Condition, Vec<String>) {
+        if self.has_ended {
+            return (
+                Condition::Ended,
+                vec!["the job has ended on this host; this is its last sample".into()],
+            );
+        }
         let age = self.updated.elapsed();
         let overdue = (age > self.interval + OVERDUE).then_some("the local node does not answer");
         match self.error.as_deref().or(overdue) {
-            Some(why) => (None, vec![format!("this view is {} s old: {why}", age.as_secs())]),
-            None => (Some(self.report.health), self.report.problems.clone()),
+            Some(why) => (Condition::Unknown, vec![format!("this view is {} s old: {why}", age.as_secs())]),
+            None => self.report.condition(),
         }
     }
 }

@@ -1,16 +1,21 @@
 //! Derives rates and health from consecutive samples. Field names are part of `scifs top --json`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Serialize;
 
-use scifs_command::nodes::{self, MountedNode};
+use scifs_command::nodes::MountedNode;
 use scifs_command::text::count;
 use scifs_command::{CliError, text};
+use scifs_control::exit::Exit;
 use scifs_control::reports::sample::{
     ClusterState, Counters, FileActivity, LockRow, NodeInfo, NodeSample, NodeState, Sample, sort_locks,
 };
+use scifs_jobs::watch::{MEASURING_TIME_MIN, Usage};
+
+use crate::Subject;
+use crate::job::JobReport;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -33,6 +38,33 @@ pub(crate) struct Report {
     pub(crate) nodes: Vec<NodeReport>,
     #[serde(flatten)]
     pub(crate) files: FileActivity,
+    /// If the cluster is a job's, the displays show this instead.
+    #[serde(skip)]
+    pub(crate) job: Option<JobReport>,
+}
+
+impl Report {
+    /// Returns the sums that the charts plot.
+    pub(crate) fn plotted(&self) -> Activity {
+        self.job.as_ref().map_or(self.total, JobReport::total)
+    }
+
+    pub(crate) fn condition(&self) -> (Condition, Vec<String>) {
+        match &self.job {
+            Some(job) => (Condition::Known(job.health), job.problems.clone()),
+            None => (Condition::Known(self.health), self.problems.clone()),
+        }
+    }
+}
+
+/// What the first word of a display says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Known(Health),
+    /// The report is out of date.
+    Unknown,
+    /// The report is the last of a job.
+    Ended,
 }
 
 #[derive(Debug, Serialize)]
@@ -43,6 +75,8 @@ pub(crate) struct NodeReport {
     pub(crate) activity: Option<Activity>,
     /// Bytes per second, by the number of the sender.
     pub(crate) received_from: BTreeMap<u32, f64>,
+    #[serde(skip)]
+    pub(crate) usage: Option<Usage>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -56,6 +90,11 @@ pub(crate) struct Activity {
     /// The latency of remote faults, if there were any.
     pub(crate) latency_p50_ns: Option<u64>,
     pub(crate) latency_p99_ns: Option<u64>,
+    /// Only the total of a job has these two.
+    #[serde(skip)]
+    pub(crate) busy_cpus: f64,
+    #[serde(skip)]
+    pub(crate) scifs_cpus: f64,
 }
 
 /// What happened on one node between two samples.
@@ -118,23 +157,38 @@ fn percentile(buckets: &BTreeMap<u64, u64>, percent: u64) -> Option<u64> {
 
 /// Requests samples from the daemon of a mount.
 pub(crate) struct Sampler {
-    path: PathBuf,
+    subject: Subject,
     /// The latest answer of each node, by its number.
     counters: BTreeMap<u32, Counters>,
     locks: Vec<LockRow>,
 }
 
 impl Sampler {
-    pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.into(), counters: BTreeMap::new(), locks: Vec::new() }
+    pub(crate) fn new(subject: Subject) -> Self {
+        Self { subject, counters: BTreeMap::new(), locks: Vec::new() }
     }
 
     /// Takes a sample. Its rates cover the time since the previous one, and are zero in the first.
     pub(crate) fn sample(&mut self) -> Result<Report, CliError> {
-        // The node is looked up every time, because the path may have been mounted again.
-        let MountedNode { mountpoint, node } = nodes::of_path(&self.path)?;
-        let sample = node.sample(super::access())?;
-        Ok(self.report(mountpoint.to_string_lossy().into(), sample))
+        let MountedNode { mountpoint, node } = self.subject.node()?;
+        let sample = match node.sample(super::access()) {
+            Err(_) if self.subject.has_ended() => {
+                return Err(CliError::Reported { message: "the job has ended".into(), exit: Exit::Failed });
+            }
+            result => result?,
+        };
+        let mut report = self.report(mountpoint.to_string_lossy().into(), sample);
+        if let Subject::Job(job) = &self.subject {
+            report.job = Some(JobReport::new(job, &report));
+        }
+        Ok(report)
+    }
+
+    /// Returns a report that covers the next `interval`.
+    pub(crate) fn measure(mut self, interval: Duration) -> Result<Report, CliError> {
+        let is_job = self.sample()?.job.is_some();
+        std::thread::sleep(if is_job { interval.max(MEASURING_TIME_MIN) } else { interval });
+        self.sample()
     }
 
     fn report(&mut self, mountpoint: String, Sample { nodes, cluster, mut files }: Sample) -> Report {
@@ -146,13 +200,14 @@ impl Sampler {
                 deltas.insert(node.number, Delta::new(before.as_ref().unwrap_or(now), now));
             }
         }
-        let node_report = |NodeSample { node: info, .. }| {
+        let node_report = |NodeSample { node: info, job_note, .. }| {
             let delta = deltas.get(&info.number);
             let rates = delta.into_iter().flat_map(|delta| {
                 delta.counters.received_bytes.iter().map(|(sender, bytes)| (*sender, delta.rate(*bytes)))
             });
             let activity = delta.map(|_| Activity::of(&deltas, |number| number == info.number));
-            NodeReport { activity, received_from: rates.collect(), info }
+            let usage = job_note.and_then(|note| serde_json::from_str(&note).ok());
+            NodeReport { activity, received_from: rates.collect(), info, usage }
         };
         let nodes: Vec<_> = nodes.into_iter().map(node_report).collect();
 
@@ -163,12 +218,17 @@ impl Sampler {
 
         let (levels, problems): (Vec<_>, _) = problems(&mountpoint, &cluster, &nodes).into_iter().unzip();
         let health = levels.into_iter().max().unwrap_or(Health::Ok);
-        Report { mountpoint, health, problems, cluster, total: Activity::of(&deltas, |_| true), nodes, files }
+        let total = Activity::of(&deltas, |_| true);
+        Report { mountpoint, health, problems, cluster, total, nodes, files, job: None }
     }
 }
 
 pub(crate) fn is_silent(nodes: &[NodeReport], name: &str) -> bool {
     nodes.iter().any(|node| node.info.name == name && node.info.state == NodeState::Silent)
+}
+
+pub(crate) fn describe_stalled_link(one: &str, other: &str) -> String {
+    format!("the link between {one} and {other} drops large packets; check the MTU along its path")
 }
 
 /// Lists what is wrong, the worst first.
@@ -181,9 +241,7 @@ fn problems(mountpoint: &str, cluster: &ClusterState, nodes: &[NodeReport]) -> V
         problems.push((Health::Critical, text));
     }
     for [one, other] in &cluster.stalled_links {
-        let text =
-            format!("the link between {one} and {other} drops large packets; check the MTU along its path");
-        problems.push((Health::Degraded, text));
+        problems.push((Health::Degraded, describe_stalled_link(one, other)));
     }
     for (state, what) in [(NodeState::Failed, "failed"), (NodeState::Silent, "no answer from")] {
         let names = nodes.iter().filter(|node| node.info.state == state).map(|node| &*node.info.name);
@@ -227,7 +285,7 @@ mod tests {
 
     #[test]
     fn rates_and_latencies_cover_only_the_last_interval() {
-        let mut sampler = Sampler::new(Path::new("/dsm"));
+        let mut sampler = Sampler::new(Subject::Cluster("/dsm".into()));
         let first = sampler.report(String::new(), sample(10, 5000, &[(900, 1000)])).total;
         assert_eq!((first.received_bytes_per_second, first.latency_p50_ns), (0.0, None));
         let report = sampler.report(String::new(), sample(12, 5600, &[(50, 98), (70, 2), (900, 1000)]));

@@ -1,10 +1,13 @@
 //! The headline and the tables that all displays share. Names in them are safe to print.
 
-use super::report::{Activity, Health, NodeReport, Report, is_silent};
+use super::report::{Activity, Condition, Health, NodeReport, Report, is_silent};
+use crate::job;
 use scifs_command::text;
 use scifs_command::text::{count, file_name, printable};
 use scifs_control::files::Inode;
-use scifs_control::reports::sample::{Contention, HotFile, Lock, LockRow, NodeInfo, NodeState, SlowPathRow};
+use scifs_control::reports::sample::{
+    Contention, FileActivity, HotFile, Lock, LockRow, NodeInfo, NodeState, SlowPathRow,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {
@@ -20,6 +23,8 @@ pub(crate) enum Look {
     State(Tone),
     /// A share from 0 to 1.
     Meter(f64),
+    /// The same for a text of the form "PART of WHOLE", whose part says more than a percentage.
+    Amount(f64),
     File(Inode),
 }
 
@@ -53,7 +58,7 @@ pub(crate) struct Metric {
 
 type Getter = fn(&Activity) -> Option<f64>;
 
-pub(crate) const METRICS: [Metric; 4] = [
+const METRICS: [Metric; 4] = [
     Metric {
         title: "Faults per second",
         series: &[
@@ -72,19 +77,27 @@ pub(crate) const METRICS: [Metric; 4] = [
         format: duration,
         is_binary: false,
     },
-    Metric {
-        title: "Traffic",
-        series: &[("", |at| Some(at.received_bytes_per_second))],
-        format: bandwidth,
-        is_binary: true,
-    },
-    Metric {
-        title: "Memory used",
-        series: &[("", |at| Some(at.used_bytes as f64))],
-        format: |bytes| text::bytes(bytes as u64),
-        is_binary: true,
-    },
+    TRAFFIC,
+    MEMORY,
 ];
+
+pub(crate) const TRAFFIC: Metric = Metric {
+    title: "Traffic",
+    series: &[("", |at| Some(at.received_bytes_per_second))],
+    format: bandwidth,
+    is_binary: true,
+};
+
+pub(crate) const MEMORY: Metric = Metric {
+    title: "Memory used",
+    series: &[("", |at| Some(at.used_bytes as f64))],
+    format: |bytes| text::bytes(bytes as u64),
+    is_binary: true,
+};
+
+pub(crate) fn metrics(report: &Report) -> &'static [Metric] {
+    if report.job.is_some() { &job::tables::METRICS } else { &METRICS }
+}
 
 impl Metric {
     /// Returns the label and the value of each series.
@@ -113,12 +126,14 @@ pub(crate) fn bandwidth(bytes_per_second: f64) -> String {
     format!("{}/s", text::bytes(bytes_per_second as u64))
 }
 
-pub(crate) fn health_label(health: Option<Health>) -> (&'static str, Tone) {
-    match health {
-        Some(Health::Ok) => ("HEALTHY", Tone::Good),
-        Some(Health::Degraded) => ("DEGRADED", Tone::Warning),
-        Some(Health::Critical) => ("CRITICAL", Tone::Bad),
-        None => ("UNKNOWN", Tone::Bad),
+pub(crate) fn condition_label(report: &Report, condition: Condition) -> (&'static str, Tone) {
+    match condition {
+        Condition::Known(Health::Ok) if report.job.is_some() => ("RUNNING", Tone::Good),
+        Condition::Known(Health::Ok) => ("HEALTHY", Tone::Good),
+        Condition::Known(Health::Degraded) => ("DEGRADED", Tone::Warning),
+        Condition::Known(Health::Critical) => ("CRITICAL", Tone::Bad),
+        Condition::Unknown => ("UNKNOWN", Tone::Bad),
+        Condition::Ended => ("ENDED", Tone::Warning),
     }
 }
 
@@ -137,11 +152,11 @@ pub(crate) fn facts(Report { nodes, cluster, .. }: &Report) -> [String; 3] {
     [format!("{up} of {} up", count(nodes.len() as u64, "node")), quorum, replicas]
 }
 
-fn cell(text: impl Into<String>, look: Look) -> Cell {
+pub(crate) fn cell(text: impl Into<String>, look: Look) -> Cell {
     Cell { text: text.into(), look }
 }
 
-fn plain(text: impl ToString) -> Cell {
+pub(crate) fn plain(text: impl ToString) -> Cell {
     cell(text.to_string(), Look::Plain)
 }
 
@@ -195,7 +210,18 @@ pub(crate) fn nodes(report: &Report) -> Table {
     }
 }
 
-pub(crate) fn hot_files(report: &Report) -> Table {
+/// Returns the tables about files, each with the ID that it has on the page.
+pub(crate) fn files(report: &Report) -> Vec<(&'static str, Table)> {
+    if let Some(job) = &report.job {
+        return job::tables::files(job);
+    }
+    let locks = locks(&report.files, |node| is_silent(&report.nodes, node));
+    let mut all = vec![("hot", hot_files(&report.files)), ("locks", locks)];
+    all.extend(slow_path(&report.files.slow_path).map(|table| ("slow", table)));
+    all
+}
+
+pub(crate) fn hot_files(files: &FileActivity) -> Table {
     let columns = &[
         ("Moves/s", Align::Right),
         ("Moves", Align::Right),
@@ -211,12 +237,12 @@ pub(crate) fn hot_files(report: &Report) -> Table {
             .chain([plain(format!("{idle_seconds} s")), file(path.as_deref(), *inode)])
             .collect()
     };
-    let rows: Vec<_> = report.files.hot_files.iter().map(row).collect();
+    let rows: Vec<_> = files.hot_files.iter().map(row).collect();
     let note = if rows.is_empty() { "none in the last minute" } else { "scifs hot shows the bytes" };
     Table { title: "Hot files", columns, rows, note: note.into() }
 }
 
-pub(crate) fn locks(report: &Report) -> Table {
+pub(crate) fn locks(files: &FileActivity, is_silent: impl Fn(&str) -> bool) -> Table {
     let columns = &[
         ("State", Align::Left),
         ("Node", Align::Left),
@@ -226,7 +252,7 @@ pub(crate) fn locks(report: &Report) -> Table {
     ];
     let row = |LockRow { inode, path, lock, waiting, node, pid }: &LockRow| {
         let (state, tone) = if *waiting { ("waits", Tone::Warning) } else { ("holds", Tone::Good) };
-        let silent = if is_silent(&report.nodes, node) { " (silent)" } else { "" };
+        let silent = if is_silent(node) { " (silent)" } else { "" };
         vec![
             cell(state, Look::State(tone)),
             plain(printable(node) + silent),
@@ -235,7 +261,6 @@ pub(crate) fn locks(report: &Report) -> Table {
             inode.map_or_else(|| plain("-"), |inode| file(path.as_deref(), inode)),
         ]
     };
-    let files = &report.files;
     let waiting = files.locks.iter().filter(|row| row.waiting).count();
     let mut note = format!("{} held, {waiting} waiting", files.locks.len() - waiting);
     if files.locks_truncated {

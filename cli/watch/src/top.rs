@@ -1,4 +1,4 @@
-//! `scifs top`: shows the whole cluster in a terminal.
+//! `scifs top`: shows a job or a whole cluster in a terminal.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -20,17 +20,22 @@ use signal_hook::iterator::Signals;
 
 use super::Target;
 use super::feed::Feed;
-use super::report::{Health, Report, Sampler};
-use super::tables::{self, Align, Look, METRICS, Metric, Table, Tone};
+use super::job;
+use super::report::{Condition, Report, Sampler};
+use super::tables::{self, Align, Look, Metric, Table, Tone};
 use scifs_command::text::printable;
 use scifs_command::{CliError, CommandError, print};
 use scifs_control::exit::Exit;
 
-/// Watch the cluster's nodes, faults, traffic, hot files and locks
+/// Watch your job's hosts, or a cluster's nodes, hot files and locks
 ///
-/// Lists who holds and who waits for each flock, record lock and contended mutex, with node and PID, and the
-/// processes whose mappings are on the slow path. A node that does not answer is shown as silent. Omits files that you cannot read. The arrow keys scroll, and q
-/// quits.
+/// For a job, shows each host's busy CPUs, programs, memory and traffic, and whether the job gains from them.
+/// This works on any of its hosts.
+///
+/// For a cluster, lists who holds and who waits for each flock, record lock and contended mutex, with node and
+/// PID, and the processes whose mappings are on the slow path. Omits files that you cannot read.
+///
+/// A host that does not answer is shown as silent. The arrow keys scroll, and q quits.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -50,8 +55,11 @@ const CHART_LINES: u16 = 4;
 /// Smaller terminals get no charts.
 const CHARTS_SCREEN_LINES_MIN: u16 = 24;
 const METER_WIDTH: usize = 8;
-/// Narrower terminals get percentages instead of meters, and no chart of the memory.
+/// Narrower terminals get percentages instead of meters, and fewer charts.
 const WIDE_SCREEN_COLUMNS_MIN: u16 = 110;
+/// The table of a job also needs room for the names of its programs.
+const WIDE_JOB_COLUMNS_MIN: u16 = 130;
+const NARROW_SCREEN_CHARTS: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the terminal: {0}; try --once")]
@@ -70,18 +78,20 @@ enum Event {
 }
 
 pub fn run(args: &Args) -> Result<(), CliError> {
+    let subject = args.target.resolve("top")?;
     if args.once || args.json || !io::stdout().is_terminal() {
-        let mut sampler = Sampler::new(&args.target.mountpoint);
-        sampler.sample()?;
-        std::thread::sleep(args.target.interval);
-        let report = sampler.sample()?;
-        print(&if args.json { json(&report) } else { text(&report) });
+        let report = Sampler::new(subject).measure(args.target.interval)?;
+        print(&match &report.job {
+            Some(job) if args.json => json(job),
+            None if args.json => json(&report),
+            _ => text(&report),
+        });
         return Ok(());
     }
     let (sender, events) = unbounded();
     let samples = sender.clone();
     let keys = sender.clone();
-    let feed = Feed::start(&args.target, move || _ = samples.send(Event::Redraw))?;
+    let feed = Feed::start(subject, args.target.interval, move || _ = samples.send(Event::Redraw))?;
     let mut signals =
         Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGWINCH]).map_err(CliError::Signals)?;
     let on_signal = |signal| if signal == SIGWINCH { Event::Redraw } else { Event::Quit };
@@ -121,22 +131,40 @@ fn display(feed: &Mutex<Feed>, events: &Receiver<Event>) -> io::Result<()> {
 
 /// Draws the screen, with the tables that do not fit scrolled. Returns how far they could scroll.
 fn draw(frame: &mut Frame<'_>, feed: &Feed, scroll: usize) -> usize {
-    let (screen, (health, problems)) = (frame.area(), feed.health());
-    let headline = headline(&feed.report, health, &problems);
+    let (screen, (condition, problems)) = (frame.area(), feed.condition());
+    let headline = headline(&feed.report, condition, &problems);
     let chart_lines = if screen.height >= CHARTS_SCREEN_LINES_MIN { CHART_LINES + 1 } else { 0 };
-    let heights =
-        [Constraint::Length(headline.len() as u16), Constraint::Length(chart_lines), Constraint::Fill(1)];
-    let [top, charts, mut rest] = Layout::vertical(heights).areas(screen);
+    let [top, body] =
+        Layout::vertical([Constraint::Length(headline.len() as u16), Constraint::Fill(1)]).areas(screen);
     frame.render_widget(Paragraph::new(headline), top);
-    let is_wide = screen.width >= WIDE_SCREEN_COLUMNS_MIN;
-    let areas = Layout::horizontal(vec![Constraint::Fill(1); METRICS.len() - usize::from(!is_wide)])
-        .spacing(2)
-        .split(charts);
-    for (metric, area) in METRICS.iter().zip(areas.iter()) {
+    let tables = all_tables(&feed.report);
+    let (charts, rest);
+    if feed.report.job.is_some() {
+        // The hosts come first. Each table has a title and a header.
+        let table_lines = tables.iter().map(|table| table.rows.len() as u16 + 2).sum::<u16>();
+        let heights = [table_lines.min(body.height.saturating_sub(chart_lines)), chart_lines];
+        [rest, charts] = Layout::vertical(heights.map(Constraint::Length)).areas(body);
+    } else {
+        [charts, rest] = Layout::vertical([Constraint::Length(chart_lines), Constraint::Fill(1)]).areas(body);
+    }
+    let wide_columns = if feed.report.job.is_some() { WIDE_JOB_COLUMNS_MIN } else { WIDE_SCREEN_COLUMNS_MIN };
+    let is_wide = screen.width >= wide_columns;
+    let metrics = tables::metrics(&feed.report);
+    let shown = if is_wide { metrics.len() } else { NARROW_SCREEN_CHARTS };
+    let areas = Layout::horizontal(vec![Constraint::Fill(1); shown]).spacing(2).split(charts);
+    for (metric, area) in metrics.iter().zip(areas.iter()) {
         draw_chart(frame, *area, metric, feed);
     }
+    draw_tables(frame, rest, &tables, is_wide, scroll)
+}
 
-    let tables = all_tables(&feed.report);
+fn draw_tables(
+    frame: &mut Frame<'_>,
+    mut rest: Rect,
+    tables: &[Table],
+    is_wide: bool,
+    scroll: usize,
+) -> usize {
     let lines: Vec<_> = tables.iter().map(|table| table_lines(table, is_wide)).collect();
     // Each table has a title. The tallest ones give up lines until all fit.
     let needed = |limit: usize| lines.iter().map(|lines| limit.min(lines.len() + 1)).sum::<usize>();
@@ -175,7 +203,8 @@ fn draw_chart(frame: &mut Frame<'_>, area: Rect, metric: &Metric, feed: &Feed) {
 }
 
 fn latest(metric: &Metric, report: &Report) -> String {
-    let values = metric.values(&report.total).map(|(label, value)| format!("{label} {value}"));
+    let total = report.plotted();
+    let values = metric.values(&total).map(|(label, value)| format!("{label} {value}"));
     values.collect::<Vec<_>>().join(", ").trim_start().into()
 }
 
@@ -187,18 +216,25 @@ fn color(tone: Tone) -> Color {
     }
 }
 
-fn headline(report: &Report, health: Option<Health>, problems: &[String]) -> Vec<Line<'static>> {
-    let (label, tone) = tables::health_label(health);
-    let summary = format!(" {}: {}", printable(&report.mountpoint), tables::facts(report).join(", "));
-    let first = Line::from(vec![label.fg(color(tone)).bold(), summary.into()]);
-    let problems = problems.iter().map(|problem| format!("  {}", printable(problem)).fg(color(tone)).into());
-    std::iter::once(first).chain(problems).collect()
+fn headline(report: &Report, condition: Condition, problems: &[String]) -> Vec<Line<'static>> {
+    let (label, tone) = tables::condition_label(report, condition);
+    let summary = match &report.job {
+        Some(job) => format!(" job {} ({}): {}", job.id, job::tables::age(job), printable(&job.command)),
+        None => format!(" {}: {}", printable(&report.mountpoint), tables::facts(report).join(", ")),
+    };
+    let mut lines = vec![Line::from(vec![label.fg(color(tone)).bold(), summary.into()])];
+    lines.extend(problems.iter().map(|problem| format!("  {}", printable(problem)).fg(color(tone)).into()));
+    if let Some(job) = &report.job {
+        let (label, tone) = job::tables::gain_label(job);
+        let label = label.fg(tone.map_or(Color::Reset, color)).bold();
+        lines.push(Line::from(vec![label, format!(": {}", job.gain.reason).into()]));
+    }
+    lines
 }
 
 fn all_tables(report: &Report) -> Vec<Table> {
-    let mut all = vec![tables::nodes(report), tables::hot_files(report), tables::locks(report)];
-    all.extend(tables::slow_path(&report.files.slow_path));
-    all
+    let first = report.job.as_ref().map_or_else(|| tables::nodes(report), job::tables::hosts);
+    std::iter::once(first).chain(tables::files(report).into_iter().map(|(_, table)| table)).collect()
 }
 
 fn title(table: &Table) -> Line<'static> {
@@ -210,11 +246,12 @@ fn title(table: &Table) -> Line<'static> {
 fn table_lines(table: &Table, is_wide: bool) -> Vec<Line<'static>> {
     let span = |cell: &tables::Cell| match cell.look {
         Look::State(tone) => cell.text.clone().fg(color(tone)),
-        Look::Meter(share) if is_wide => {
+        Look::Meter(share) | Look::Amount(share) if is_wide => {
             let filled = "█".repeat((share.min(1.0) * METER_WIDTH as f64).round() as usize);
             format!("{filled:░<METER_WIDTH$} {}", cell.text).into()
         }
         Look::Meter(share) => format!("{:.0}%", share * 100.0).into(),
+        Look::Amount(_) => cell.text.split(" of ").next().unwrap_or_default().to_owned().into(),
         Look::Plain | Look::File(_) => cell.text.clone().into(),
     };
     let header = table.columns.iter().map(|(name, _)| name.to_uppercase().cyan()).collect();
@@ -235,9 +272,13 @@ fn table_lines(table: &Table, is_wide: bool) -> Vec<Line<'static>> {
     rows.into_iter().map(Line::from).collect()
 }
 
-fn text(report: &Report) -> String {
-    let mut lines = headline(report, Some(report.health), &report.problems);
-    lines.extend(METRICS.iter().map(|metric| format!("{}: {}", metric.title, latest(metric, report)).into()));
+pub(crate) fn text(report: &Report) -> String {
+    let (condition, problems) = report.condition();
+    let mut lines = headline(report, condition, &problems);
+    if report.job.is_none() {
+        let total = |metric: &Metric| format!("{}: {}", metric.title, latest(metric, report)).into();
+        lines.extend(tables::metrics(report).iter().map(total));
+    }
     let mut text = plain_text(&lines);
     for table in all_tables(report) {
         text += &table_text(&table);
@@ -256,7 +297,7 @@ fn plain_text(lines: &[Line<'_>]) -> String {
     lines.iter().map(|line| format!("{}\n", line.to_string().trim_end())).collect()
 }
 
-fn json(report: &Report) -> String {
+pub(crate) fn json(report: &impl serde::Serialize) -> String {
     // JSON need not escape the control characters beyond ASCII, but terminals obey them.
     let escape = |c: char| match c {
         '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(c)),

@@ -61,6 +61,10 @@ pub(super) fn jobs_on_hosts(runner: &Runner) -> Result<(), Error> {
     over_ssh(runner, "tests/hosts/test_jobs.py")
 }
 
+pub(super) fn watched_jobs(runner: &Runner) -> Result<(), Error> {
+    over_ssh(runner, "tests/hosts/test_watch.py")
+}
+
 pub(super) fn memory_of_hosts(runner: &Runner) -> Result<(), Error> {
     over_ssh(runner, "tests/hosts/test_memory.py")
 }

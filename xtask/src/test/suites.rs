@@ -260,6 +260,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the whiteboard example, in two Chromium windows"),
     suite("wheel", Remainder, Busy, 220, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
+    suite("ssh/watch", Remainder, Light, 30, Programs(python::watched_jobs))
+        .about("scifs status, top and dashboard find and show a user's jobs"),
     suite("ssh/setup", Remainder, Light, 90, Programs(python::setup_of_hosts))
         .about("the logins, copies, networks and mistakes of --hosts"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))

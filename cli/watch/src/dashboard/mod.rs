@@ -1,4 +1,4 @@
-//! `scifs dashboard`: serves a page that shows the whole cluster.
+//! `scifs dashboard`: serves a page that shows a job or a whole cluster.
 //!
 //! The server renders everything, including the charts. The page's script only fetches its two parts again.
 //! The token is the first component of every path. A cookie would also be sent to other ports of this host.
@@ -7,7 +7,6 @@ mod chart;
 mod files;
 mod page;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::header::{self, HeaderValue};
@@ -18,19 +17,19 @@ use parking_lot::Mutex;
 use serde_json::json;
 use subtle::ConstantTimeEq;
 
-use super::Target;
 use super::feed::Feed;
+use super::{Subject, Target};
 use scifs_command::nodes;
 use scifs_command::{CliError, CommandError, print};
 use scifs_control::exit::Exit;
 use scifs_control::http::{self, HttpServer};
 use scifs_control::reports::browse::Selection;
 
-/// Serve a web page with the cluster's health, traffic and pages
+/// Serve a web page with your job's hosts, or a cluster's traffic and pages
 ///
 /// Prints a URL and runs until it is interrupted. The page is read-only, is served only on 127.0.0.1, and
-/// loads nothing from the network. Anyone on this machine who knows the URL sees the names of the files that
-/// you can read. From another machine, forward the port: ssh -L PORT:127.0.0.1:PORT HOST
+/// loads nothing from the network. Anyone on this machine who knows the URL sees your job, or the names of
+/// the files that you can read. From another machine, forward the port: ssh -L PORT:127.0.0.1:PORT HOST
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -71,7 +70,7 @@ impl CommandError for DashboardError {
 }
 
 struct Dashboard {
-    mountpoint: PathBuf,
+    subject: Subject,
     token: String,
     feed: Arc<Mutex<Feed>>,
 }
@@ -79,8 +78,9 @@ struct Dashboard {
 pub fn run(args: &Args) -> Result<(), CliError> {
     let random = scifs_command::random().map_err(DashboardError::Token)?;
     let token = format!("{:032x}", u128::from_ne_bytes(random));
-    let feed = Feed::start(&args.target, || ())?;
-    let dashboard = Dashboard { mountpoint: args.target.mountpoint.clone(), token: token.clone(), feed };
+    let subject = args.target.resolve("dashboard")?;
+    let feed = Feed::start(subject.clone(), args.target.interval, || ())?;
+    let dashboard = Dashboard { subject, token: token.clone(), feed };
     let address = format!("127.0.0.1:{}", args.port.unwrap_or(0));
     let server = HttpServer::start(&address, move |request| {
         let mut response = dashboard.respond(request);
@@ -112,6 +112,8 @@ impl Dashboard {
         match resource {
             "" => http::ok(HTML, page::document(&feed).into_string()),
             "cluster" => http::ok(HTML, page::cluster(&feed).into_string()),
+            // The files of a job's cluster are mostly those of SciFS itself.
+            "files" if feed.report.job.is_some() => http::ok(HTML, String::new()),
             "files" => self.files(&feed, request.uri.query().unwrap_or_default()),
             "style.css" => http::ok("text/css; charset=utf-8", include_str!("style.css").into()),
             "script.js" => http::ok("text/javascript; charset=utf-8", include_str!("script.js").into()),
@@ -125,7 +127,7 @@ impl Dashboard {
         };
         selection.file = selection.file.or(feed.report.files.hot_files.first().map(|file| file.inode));
         let browse = |mounted: nodes::MountedNode| Ok(mounted.node.browse(super::access(), selection)?);
-        match nodes::of_path(&self.mountpoint).and_then(browse) {
+        match self.subject.node().and_then(browse) {
             Ok(found) => http::ok(HTML, files::render(&found).into_string()),
             Err(error) => http::error(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }

@@ -1,11 +1,12 @@
-//! The page and its part about the cluster. `html!` escapes every value.
+//! The page and its part about the job or the cluster. `html!` escapes every value.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::chart;
 use crate::feed::Feed;
+use crate::job::{self, JobReport};
 use crate::report::{NodeReport, Report};
-use crate::tables::{self, Align, Cell, Look, METRICS, Metric, Table, Tone};
+use crate::tables::{self, Align, Cell, Look, Metric, Table, Tone};
 use scifs_command::text::printable;
 
 /// The number of shades in the traffic matrix, each of which has a class in the style sheet.
@@ -20,36 +21,56 @@ pub(super) fn document(feed: &Feed) -> Markup {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { "SciFS " (feed.report.mountpoint) }
+                title { "SciFS " (name(&feed.report)) }
                 link rel="stylesheet" href="style.css";
                 script src="script.js" defer {}
             }
             body data-interval=(feed.interval.as_millis()) {
                 p #offline hidden { "scifs dashboard does not answer, so this page is out of date." }
-                main { div #cluster { (cluster(feed)) } div #files {} }
+                main .job[feed.report.job.is_some()] { div #cluster { (cluster(feed)) } div #files {} }
             }
         }
     }
 }
 
+fn name(report: &Report) -> String {
+    report.job.as_ref().map_or_else(|| printable(&report.mountpoint), |job| format!("job {}", job.id))
+}
+
 pub(super) fn cluster(feed: &Feed) -> Markup {
-    let (report, (health, problems)) = (&*feed.report, feed.health());
-    let (label, tone) = tables::health_label(health);
+    let (report, (condition, problems)) = (&*feed.report, feed.condition());
+    let (label, tone) = tables::condition_label(report, condition);
+    let facts = match &report.job {
+        Some(job) => vec![format!("for {}", job::tables::age(job))],
+        None => tables::facts(report).into(),
+    };
     html! {
         header {
-            h1 { "SciFS " span { (printable(&report.mountpoint)) } }
+            h1 { "SciFS " span { (name(report)) } }
             strong #health .(class(tone)) { (label) }
-            ul { @for fact in tables::facts(report) { li { (fact) } } }
+            ul { @for fact in facts { li { (fact) } } }
         }
         @if !problems.is_empty() {
             ul #problems .(class(tone)) { @for problem in problems { li { (printable(&problem)) } } }
         }
-        @for metric in &METRICS { (chart_card(metric, feed)) }
-        (table_card("nodes", &tables::nodes(report)))
-        (card("traffic", "Traffic between nodes", "from row to column", traffic(report)))
-        (table_card("hot", &tables::hot_files(report)))
-        (table_card("locks", &tables::locks(report)))
-        @if let Some(table) = tables::slow_path(&report.files.slow_path) { (table_card("slow", &table)) }
+        @if let Some(job) = &report.job { (hosts(job)) }
+        @for metric in tables::metrics(report) { (chart_card(metric, feed)) }
+        @if report.job.is_none() {
+            (table_card("nodes", &tables::nodes(report)))
+            (card("traffic", "Traffic between nodes", "from row to column", traffic(report)))
+        }
+        @for (id, table) in tables::files(report) { (table_card(id, &table)) }
+    }
+}
+
+fn hosts(job: &JobReport) -> Markup {
+    let (label, tone) = job::tables::gain_label(job);
+    html! {
+        section #gain {
+            p { strong .(tone.map_or("", class)) { (label) } ": " (job.gain.reason) }
+            code { (printable(&job.command)) }
+        }
+        (table_card("hosts", &job::tables::hosts(job)))
     }
 }
 
@@ -70,7 +91,7 @@ fn chart_card(metric: &Metric, feed: &Feed) -> Markup {
         section .chart {
             h2 { (metric.title) }
             p {
-                @for (label, value) in metric.values(&feed.report.total) {
+                @for (label, value) in metric.values(&feed.report.plotted()) {
                     span { (value) small { (label) } }
                 }
             }
@@ -105,7 +126,7 @@ fn cell(Cell { text, look }: &Cell) -> Markup {
         @match look {
             Look::Plain => (text),
             Look::State(tone) => span .state .(class(*tone)) { (text) },
-            Look::Meter(share) => { progress value=(format!("{share:.3}")) {} (text) }
+            Look::Meter(share) | Look::Amount(share) => { progress value=(format!("{share:.3}")) {} (text) }
             Look::File(inode) => a href={ "?file=" (inode) } { (text) },
         }
     }

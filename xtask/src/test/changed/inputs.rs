@@ -64,6 +64,7 @@ const USES: &[(&[&str], &[Part])] = &[
     (&["speed-up"], &[BENCH, SPREAD, HOSTS]),
     (&["soak"], &[&["tests/soak"], TEST_CRATE, JAVA, SPREAD, EXAMPLES]),
     (&["ssh"], &[HOSTS, JAVA, SPREAD, PYTHON, EXAMPLES, JOB]),
+    (&["ssh/watch"], &[HOSTS, SPREAD, SUBCOMMANDS]),
     (&["slurm"], &[&["tests/slurm.sh"], JAVA, SPREAD, EXAMPLES, JOB]),
     (&["manual/reference"], &[SUBCOMMANDS]),
     (
