@@ -523,6 +523,33 @@ static void spread_memory_becomes_private_again(void) {
     CHECK(wait_for_child(child) == 0);
 }
 
+/* The memory is shared and twice the size of the control group, so a child cannot get a copy. This is for
+ * `--distribute always`. */
+static void spread_memory_is_too_large_to_copy(void) {
+    inherited = map_filled(2);
+    CHECK(wait_for_child(start_child(check_and_overwrite_inherited)) == 0);
+    check_and_unmap(inherited, 2);
+}
+
+static void *do_nothing(void *) { return NULL; }
+
+static void fork_in_full_host(void) {
+    /* The first thread makes a part of the runtime's own memory shared, which each child gets a copy of. */
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, do_nothing, NULL) == 0 && pthread_join(thread, NULL) == 0);
+    page_t *pages = map_filled(17);
+    /* Nothing can page this out, and it takes a part of the host's reserve. */
+    size_t bytes = setting("BALLAST_MIB", 0) * MIB;
+    char *ballast = mmap(NULL, bytes, WRITABLE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    CHECK(ballast != MAP_FAILED);
+    for (size_t offset = 0; offset < bytes; offset += PAGE) {
+        ballast[offset] = 1;
+        if (offset % (MIB / 4) == 0) usleep(5000);
+    }
+    CHECK(wait_for_child(start_child(compute_briefly)) == 0 && munmap(ballast, bytes) == 0);
+    check_and_unmap(pages, 17);
+}
+
 static void *fault_at_once(void *) {
     static atomic_long threads;
     random_state = threads++;
@@ -575,6 +602,8 @@ int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(fill_and_check),
         SCENARIO(spread_memory_becomes_private_again),
+        SCENARIO(spread_memory_is_too_large_to_copy),
+        SCENARIO(fork_in_full_host),
         SCENARIO(threads_fork_and_remap),
         SCENARIO(many_threads_make_progress),
         SCENARIO(failed_mapping_leaves_no_units_behind),

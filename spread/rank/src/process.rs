@@ -294,10 +294,11 @@ impl Process {
         }
     }
 
-    /// Makes the memory private again, and gives up the other ranks. The caller must have blocked signals.
-    pub(crate) fn unshare_memory(&self) {
+    /// Makes the memory private again, and gives up the other ranks. Returns false if that is not possible. The
+    /// caller must have blocked signals.
+    pub(crate) fn unshare_memory(&self) -> bool {
         if !memory::may_reserve_privately() || !paging::insist_on_watch() {
-            return;
+            return false;
         }
         report::warn(
             "the program's memory does not fit on rank 0, so its threads stay there from now on, where it can be \
@@ -307,6 +308,7 @@ impl Process {
         self.confine();
         self.leave_ranks();
         lock(&self.space).unshare();
+        true
     }
 
     pub(crate) fn futex_table(&self) -> Table {

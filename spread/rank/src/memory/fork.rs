@@ -6,7 +6,7 @@ use rustix::io::{Errno, Result};
 use rustix::mm::{self, Advice, MapFlags, MremapFlags, ProtFlags};
 
 use super::file::ClusterFile;
-use super::{EXTENT_BYTES, Part, Shared, Stage, budget, is_on_cluster};
+use super::{EXTENT_BYTES, HEADER, Part, Shared, Stage, budget, is_on_cluster};
 use crate::report::OrFail;
 
 impl Shared {
@@ -15,13 +15,15 @@ impl Shared {
         self.file.write().expect("a panic ends the process")
     }
 
-    /// Copies the file's data into private memory, for a child. Fails unless this machine has room for it.
+    /// Copies the file's data into private memory, for a child. Fails unless this machine has room for the
+    /// program's part of it.
     pub(crate) fn snapshot(&self) -> Result<Vec<Snapshot>> {
         let parts: Vec<_> = self.parts().filter(|part| is_on_cluster(part.addresses.start)).collect();
         if parts.is_empty() {
             return Ok(Vec::new());
         }
-        let mut room = budget::room_of_host().max(0) as usize;
+        // A host whose processes are paging has no room at most times, but its reserve covers the header.
+        let mut room = budget::room_of_host().max(0) as usize + HEADER.addresses.len();
         self.with_file(|file| parts.iter().map(|part| Snapshot::take(file, part, &mut room)).collect())
     }
 

@@ -144,12 +144,13 @@ impl Thread {
         if let Some(pause) = &mut pause {
             pause.resume_other_ranks();
         }
-        let snapshots = snapshots.inspect_err(|errno| {
-            report::warn(&format!(
-                "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or \
-                 system"
-            ));
-        })?;
+        let snapshots = match snapshots {
+            Ok(snapshots) => snapshots,
+            Err(errno) => {
+                drop((pause, space));
+                return Err(self.recover_from_failed_copy(errno));
+            }
+        };
         let mut current = image::hold_exclusively();
         let Some(child_image) = current.as_deref().map_or(Some(None), |image| image.fork().map(Some)) else {
             // The kernel of rank 0 decides whether the fork fails.
@@ -179,6 +180,18 @@ impl Thread {
             job::table().own_usage().clear();
         }
         Ok(id)
+    }
+
+    /// Returns the result of a fork that could not copy the shared memory. It starts over if that memory can
+    /// become private, because a child inherits far units without a copy.
+    fn recover_from_failed_copy(&self, errno: Errno) -> Errno {
+        if errno == Errno::NOMEM && self.seat.is_some() && self.process.unshare_memory() {
+            return RESTART;
+        }
+        report::warn(&format!(
+            "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or system"
+        ));
+        errno
     }
 
     fn fork_with_locks(&self) -> Result<usize> {

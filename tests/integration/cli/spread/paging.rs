@@ -124,6 +124,26 @@ fn processes_and_large_calls_stay_within_a_control_group() {
 }
 
 #[test]
+fn fork_works_on_a_host_without_room() {
+    let hosts = hosts_with_memory("full-fork", ["1G", "1G"]);
+    let group = MemoryGroup::new(80 * MIB);
+    let job = hosts.command(0, &format!("MIB=80 BALLAST_MIB=52 {SPREAD} -- paging fork_in_full_host"));
+    assert_eq!(run_within(&mut group.confine(&job), 5 * TIMEOUT).unwrap(), "ok fork_in_full_host\n");
+}
+
+#[test]
+fn shared_memory_becomes_private_for_a_fork_that_cannot_copy_it() {
+    let hosts = hosts_with_memory("large-fork", ["1G", "1G"]);
+    let group = MemoryGroup::new(80 * MIB);
+    let site = format!("MIB=100 {SPREAD} --job test --size 2 --distribute always");
+    let program = "paging spread_memory_is_too_large_to_copy";
+    let _other = ChildGuard(hosts.command(1, &format!("{site} --rank 1 -- {program}")).spawn().unwrap());
+    let job = hosts.command(0, &format!("{site} --rank 0 -- {program}"));
+    let output = run_within(&mut group.confine(&job), 5 * TIMEOUT).unwrap();
+    assert_eq!(output, "ok spread_memory_is_too_large_to_copy\n");
+}
+
+#[test]
 fn threads_spread_after_their_memory_has_been_far() {
     let line = "script threads_spread_afterwards";
     let printed = small_hosts("spread").assert_native_output("", "--threads 1 --distribute always", line);
