@@ -90,9 +90,7 @@ fn ledger() -> &'static Ledger {
 /// Opens the gauge of this host, in the first process of a rank. Its descendants inherit the descriptors.
 pub(crate) fn open_gauge() -> Option<GaugeDescriptors> {
     let keep = |file: File| File::from(report::keep(&file));
-    let opened = Gauge::open().inspect_err(|error| {
-        report::warn(&format!("the free memory of a host is unknown, so the job may exceed it: {error}"));
-    });
+    let opened = Gauge::open().inspect_err(warn_of_unknown_room);
     let Gauge { meminfo, groups } = opened.ok()?;
     let groups =
         groups.into_iter().map(|it| Group { usage: keep(it.usage), statistics: keep(it.statistics), ..it });
@@ -127,7 +125,12 @@ pub(crate) fn set_share(bytes: u64) {
 /// Returns how much may still be allocated on this host before the kernel's limit is near.
 pub(crate) fn room_of_host() -> i64 {
     const UNKNOWN: i64 = 1 << 60;
-    GAUGE.get().and_then(|gauge| gauge.read().ok()).map_or(UNKNOWN, |reading| reading.room_bytes())
+    let reading = GAUGE.get().and_then(|gauge| gauge.read().inspect_err(warn_of_unknown_room).ok());
+    reading.map_or(UNKNOWN, |reading| reading.room_bytes())
+}
+
+fn warn_of_unknown_room(error: &std::io::Error) {
+    report::warn(&format!("the free memory of a host is unknown, so the job may exceed it: {error}"));
 }
 
 /// Returns the bytes that this host's threads can fill in a nanosecond.

@@ -68,8 +68,8 @@ struct State {
     /// The system calls in progress that choose or name the number of a descriptor.
     numbering_calls: usize,
     is_forked: bool,
-    /// The watch cannot begin, and the user has been told.
-    is_forbidden: bool,
+    /// Why the watch cannot begin.
+    obstacle: Option<String>,
 }
 
 static STATE: Mutex<State> = Mutex::new(State {
@@ -80,7 +80,7 @@ static STATE: Mutex<State> = Mutex::new(State {
     vforks: 0,
     numbering_calls: 0,
     is_forked: false,
-    is_forbidden: false,
+    obstacle: None,
 });
 static REVIEWED_AT: AtomicI64 = AtomicI64::new(0);
 /// Counts the changes to watched mappings.
@@ -156,7 +156,7 @@ pub(crate) fn review_now() {
     let Some(pager) = &mut state.pager else {
         state.estimator.publish();
         let has_private_memory = Stage::current() < Stage::Moving || has_outlier(&(0..PROGRAM_END));
-        if has_private_memory && budget::is_tight() && state.vforks == 0 && !state.is_forbidden {
+        if has_private_memory && budget::is_tight() && state.vforks == 0 {
             state.begin_watch();
         }
         return;
@@ -184,7 +184,19 @@ pub(crate) fn review_now() {
 }
 
 impl State {
+    /// Begins the watch, or tells the user why not.
     fn begin_watch(&mut self) {
+        if self.obstacle.is_none() {
+            self.obstacle = self.try_to_watch().err();
+        }
+        if let Some(obstacle) = &self.obstacle {
+            report::warn(&format!(
+                "memory is getting short, but a process cannot use that of other nodes {obstacle}"
+            ));
+        }
+    }
+
+    fn try_to_watch(&mut self) -> std::result::Result<(), String> {
         let mut pageable = outliers::all().clone();
         pageable.extend(super::shared().program_addresses());
         let sharing = if self.is_forked { Sharing::Inherited } else { Sharing::Bequeathed };
@@ -196,15 +208,14 @@ impl State {
             Ok(mut pager) => {
                 pager.account.open(pager.holding());
                 self.pager = Some(pager);
+                Ok(())
             }
             Err(error) => {
                 // Other threads may have trapped meanwhile.
                 CHANGES.fetch_add(1, SeqCst);
-                self.is_forbidden = true;
-                report::warn(&format!(
-                    "memory is getting short, but a process cannot use that of other nodes ({error}); it needs \
-                     userfaultfd, /proc and free descriptors, and must be dumpable"
-                ));
+                Err(format!(
+                    "({error}); it needs userfaultfd, /proc and free descriptors, and must be dumpable"
+                ))
             }
         }
     }
@@ -261,7 +272,8 @@ pub(crate) fn forbid() -> Result<()> {
         );
         return Err(Errno::NOMEM);
     }
-    state.is_forbidden = true;
+    state.obstacle =
+        Some("(one of its threads has descriptors of its own); unshare those in a child process".into());
     Ok(())
 }
 
@@ -315,7 +327,7 @@ pub(crate) fn hand_over_window<T>(
 /// Begins the watch whatever the budget is. Returns false if that is not possible now.
 pub(crate) fn insist_on_watch() -> bool {
     let mut state = lock(&STATE);
-    if state.pager.is_none() && state.vforks == 0 && !state.is_forbidden {
+    if state.pager.is_none() && state.vforks == 0 {
         state.begin_watch();
     }
     state.pager.is_some()
@@ -379,7 +391,7 @@ impl Fork {
         state.vforks = 0;
         state.numbering_calls = 0;
         state.is_forked = true;
-        state.is_forbidden = false;
+        state.obstacle = None;
         if let Some(pager) = &mut state.pager {
             pager.inherit(self.claim);
         }
