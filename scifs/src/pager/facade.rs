@@ -19,8 +19,9 @@ use super::membership::{LeaseGate, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
 use super::metrics::Metrics;
 use super::mutation::{Mutated, Mutation};
+use super::patience::Patience;
 use super::query::{CapacityReporter, Queries};
-use super::reclaim::Reclaimer;
+use super::reclaim::{Reclaimer, RollCall};
 use super::replicas::ReplicaPages;
 use super::request::{Release, WriteGate};
 use super::service::PagerService;
@@ -83,6 +84,7 @@ pub struct Pager {
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
     metrics: Arc<Metrics>,
+    patience: Patience,
 }
 
 impl Pager {
@@ -113,7 +115,10 @@ impl Pager {
         let process_revoker = ProcessRevoker::new(&shards, &processes);
         let dispatcher =
             Dispatcher::start(&shards, &peers, membership, &admission, &cache_revoker, process_revoker);
-        let reclaimer = Reclaimer::new(&queue, &shards, &dispatcher, &admission, &files, &free).start();
+        let patience = Patience::new(isolation_timeout);
+        let roll_call = RollCall::new(&peers, patience.for_members());
+        let reclaimer =
+            Reclaimer::new(&queue, &shards, &dispatcher, &admission, &files, &free, roll_call).start();
         let gate = Arc::new(LeaseGate::new(membership, clock, isolation_timeout));
         let lifecycle = Arc::new(Lifecycle::new(&gate, &dispatcher, &peers, &queue, &cache, &engine_config));
         let io = Arc::new(PageIo::new(&gate, &dispatcher, &admission, &cache_revoker, memory));
@@ -134,7 +139,12 @@ impl Pager {
             files,
             free,
             metrics,
+            patience,
         }))
+    }
+
+    pub(crate) fn patience(&self) -> Patience {
+        self.patience
     }
 
     /// Returns the component for reads, writes and page faults.

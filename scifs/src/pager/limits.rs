@@ -233,9 +233,14 @@ pub(super) const EXCHANGE_RESERVE_DIVISOR: u64 = 8;
 /// After this time, a write that waits for memory checks whether its page exists already.
 pub(super) const HOLE_CHECK_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a request waits for memory while pages are on their way to a member or a disk that has room. The
-/// shorter timeouts below do not run meanwhile, since such a cluster is slow and not full.
-pub(super) const SLOW_EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The least time for which a request waits for other members. So long does it wait for memory while pages are on
+/// their way to a member or a disk that has room. The shorter timeouts below do not run meanwhile, since such a
+/// cluster is slow and not full.
+pub(super) const MEMBER_WAIT_MIN: Duration = Duration::from_secs(30);
+
+/// A node that seems to have nowhere to put its pages asks the members with room at this interval. One that has not
+/// answered for two intervals is silent, which is no reason to fail a request either.
+pub(super) const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -45,6 +45,7 @@ mod memory;
 mod metrics;
 mod mutation;
 mod net;
+mod patience;
 mod query;
 mod reclaim;
 mod replicas;

@@ -274,7 +274,7 @@ impl Peers {
         dialed
     }
 
-    fn dial_member(&self, node: NodeId) {
+    pub(crate) fn dial_member(&self, node: NodeId) {
         if let Some(member) = self.member(node)
             && member.main().should_dial(self.now(), REDIAL_INTERVAL, true)
         {

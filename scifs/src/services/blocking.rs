@@ -6,10 +6,7 @@ use crossbeam_channel::{Receiver, bounded};
 use rustix::io::Errno;
 
 use super::errno::pager_errno;
-use crate::pager::{PagerError, PendingWrite};
-
-/// Exceeds all of the pager's internal timeouts.
-pub(crate) const PAGER_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::pager::{Pager, PagerError, PendingWrite};
 
 pub(crate) type PagerCallback<T> = Box<dyn FnOnce(Result<T, PagerError>) + Send>;
 
@@ -27,9 +24,11 @@ pub(crate) fn start<T: Send + 'static, R>(
 
 /// Runs a pager operation to completion. Must be called on a pool thread.
 pub(crate) fn block_on<T: Send + 'static, R>(
+    pager: &Pager,
     operation: impl FnOnce(PagerCallback<T>) -> R,
 ) -> Result<T, Errno> {
-    start(operation).recv_timeout(PAGER_TIMEOUT).map_err(|_| Errno::IO)?.map_err(pager_errno)
+    let timeout = pager.patience().for_operations();
+    start(operation).recv_timeout(timeout).map_err(|_| Errno::IO)?.map_err(pager_errno)
 }
 
 /// Runs a cancellable write. Returns `None` on timeout, after which the write can no longer take effect.

@@ -49,7 +49,7 @@ impl Capacity {
         }
         while let Some(pages) = first_run(&holes) {
             on_request(*pages.end());
-            block_on(|done| self.pager.io().allocate(file, pages.clone(), done))?;
+            block_on(&self.pager, |done| self.pager.io().allocate(file, pages.clone(), done))?;
             holes.remove_range(pages);
         }
         Ok(())

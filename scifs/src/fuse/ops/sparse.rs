@@ -142,7 +142,9 @@ fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(
     if count == 0 {
         return Ok(());
     }
-    match block_on(|done| services.pager.io().zero(&handle.file, first_page..first_page + count_32, done)) {
+    match block_on(&services.pager, |done| {
+        services.pager.io().zero(&handle.file, first_page..first_page + count_32, done)
+    }) {
         // Zeroing needs memory, whereas a layout change does not.
         Err(Errno::NOSPC) => punch(services, handle.inode, first_page, count_32),
         zeroed => zeroed,
@@ -160,7 +162,9 @@ fn write_zeros(services: &Services, handle: &Handle, from: u64, to: u64) -> Resu
     if from >= to {
         return Ok(());
     }
-    block_on(|done| services.pager.io().zero_past_eof(&handle.file, from, (to - from) as usize, done))
+    block_on(&services.pager, |done| {
+        services.pager.io().zero_past_eof(&handle.file, from, (to - from) as usize, done)
+    })
 }
 
 pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: Whence) -> Result<u64, Errno> {

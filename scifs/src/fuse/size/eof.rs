@@ -16,7 +16,7 @@ use crate::fuse::convert::PAGE;
 use crate::namespace::{FileInfo, Inode};
 use crate::pager::{File, PagerError, PendingWrite};
 use crate::services::Services;
-use crate::services::blocking::{PAGER_TIMEOUT, PagerCallback, block_on, block_on_or_cancel, start};
+use crate::services::blocking::{PagerCallback, block_on, block_on_or_cancel, start};
 
 const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * PAGE;
 
@@ -40,7 +40,7 @@ pub(super) fn refresh_for_extension(
     // The member probably has the last page too. An extension that must fail shall not discard its data.
     let last_page = eof / PAGE * PAGE..eof.next_multiple_of(PAGE);
     if !last_page.is_empty() && (range.start > last_page.start || range.end < last_page.end) {
-        block_on(|done| services.pager.io().read(&file, last_page.start, 1, done))?;
+        block_on(&services.pager, |done| services.pager.io().read(&file, last_page.start, 1, done))?;
     }
     services.metadata.discard_pages(inode, 0, 0)?;
     services.metadata.refresh(inode)
@@ -77,7 +77,8 @@ pub(super) fn reset_lost_pages(services: &Services, file: &Arc<File>, eof: u64) 
     if boundary.is_multiple_of(EXTENT_BYTES) || services.cluster.view().absent.is_empty() {
         return Ok(());
     }
-    match start(|done| services.pager.io().read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
+    let timeout = services.pager.patience().for_operations();
+    match start(|done| services.pager.io().read(file, boundary, 1, done)).recv_timeout(timeout) {
         Ok(Err(PagerError::Lost)) => discard_from(services, file, boundary),
         _ => Ok(()),
     }
@@ -105,7 +106,7 @@ pub(super) fn roll_back(
     if tail.is_empty() {
         return Ok(());
     }
-    block_on(|done| {
+    block_on(&services.pager, |done| {
         services.pager.io().zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done)
     })
 }

@@ -234,7 +234,7 @@ fn write_beyond_eof(
         block_on_or_cancel(timeout, write).ok_or(AttemptError::Stalled(None))??;
     }
     if !rest.is_empty() {
-        block_on(|done| services.pager.io().write(file, boundary, rest.to_vec(), done))?;
+        block_on(&services.pager, |done| services.pager.io().write(file, boundary, rest.to_vec(), done))?;
     }
     Ok(())
 }

@@ -16,7 +16,6 @@ use rustix::io::Errno;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::PagerError;
-use crate::services::blocking::PAGER_TIMEOUT;
 use crate::services::errno::namespace_errno;
 use crate::services::lock_id::resize_lock_id;
 use crate::services::{ClusterLockGuard, Services};
@@ -27,9 +26,6 @@ const PAGE_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 /// get ENOSPC.
 const BACKOFF_FACTOR: u32 = 4;
 const PAGE_TIMEOUT_MAX: Duration = Duration::from_secs(4);
-
-/// A resize that is still stalled after this long fails with EIO.
-const RESIZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) enum AttemptError {
     Failed(Errno),
@@ -109,6 +105,7 @@ impl<T: Send + 'static> Resize<T> {
     fn run(mut self, state: &Arc<MountState>, services: Arc<Services>, guard: ClusterLockGuard) {
         let result = self.attempt_exclusively(state, &services);
         drop(guard);
+        let patience = services.pager.patience();
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
         match result {
             Ok(Resized { value, index: None }) => self.finish(state, Ok(value)),
@@ -121,13 +118,13 @@ impl<T: Send + 'static> Resize<T> {
                 self.finish(state, applied.map(|_| value));
             }),
             Err(AttemptError::Failed(errno)) => self.finish(state, Err(errno)),
-            Err(AttemptError::Stalled(_)) if self.started.elapsed() > RESIZE_TIMEOUT => {
+            Err(AttemptError::Stalled(_)) if self.started.elapsed() > patience.for_members() => {
                 self.finish(state, Err(Errno::IO));
             }
             Err(AttemptError::Stalled(None)) => self.submit(state, services),
             Err(AttemptError::Stalled(Some(in_flight))) => state.defer(Pool::Resized, move |state| {
                 // The next attempt repeats the write and reports any error.
-                let _ = in_flight.recv_timeout(PAGER_TIMEOUT);
+                let _ = in_flight.recv_timeout(patience.for_operations());
                 self.submit(state, services);
             }),
         }
@@ -135,7 +132,8 @@ impl<T: Send + 'static> Resize<T> {
 
     /// Runs one attempt with delegated appends paused and their size published.
     fn attempt_exclusively(&self, state: &MountState, services: &Services) -> AttemptResult<T> {
-        let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
+        let timeout = services.pager.patience().for_operations();
+        let _pause = state.delegations.pause(self.inode, timeout).ok_or(Errno::IO)?;
         if state.publisher.has_delegated_changes(self.inode) {
             state.publisher.flush(services, &[self.inode]);
         }

@@ -5,12 +5,12 @@
 //! while it is published or changed under the resize lock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rustc_hash::FxHashMap;
 
 use crate::namespace::Inode;
-use crate::services::blocking::PAGER_TIMEOUT;
 
 #[derive(Debug, Default)]
 struct Delegation {
@@ -83,12 +83,12 @@ impl Delegations {
     }
 
     /// Prevents new appends and waits for the current one. Returns `None` on timeout.
-    pub(crate) fn pause(&self, inode: Inode) -> Option<DelegationPause<'_>> {
+    pub(crate) fn pause(&self, inode: Inode, timeout: Duration) -> Option<DelegationPause<'_>> {
         let mut files = self.files.lock();
         files.entry(inode).or_default().pauses += 1;
         let is_appending =
             |files: &mut FxHashMap<_, Delegation>| files.get(&inode).is_some_and(|file| file.is_appending);
-        let waited = self.changed.wait_while_for(&mut files, is_appending, PAGER_TIMEOUT);
+        let waited = self.changed.wait_while_for(&mut files, is_appending, timeout);
         drop(files);
         let pause = DelegationPause { delegations: self, inode };
         (!waited.timed_out()).then_some(pause)
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn paused_or_recalled_delegation_is_not_accepted() {
         let delegations = Delegations::default();
-        let pause = delegations.pause(7);
+        let pause = delegations.pause(7, Duration::from_secs(60));
         delegations.accept(7, || true);
         assert!(!delegations.is_held(7), "the delegation is being returned");
         drop(pause);
@@ -157,7 +157,7 @@ mod tests {
         assert!(!delegations.is_held(7));
         delegations.accept(7, || true);
         assert_eq!(delegations.inodes(), [7]);
-        delegations.pause(7).unwrap().relinquish();
+        delegations.pause(7, Duration::from_secs(60)).unwrap().relinquish();
         assert!(delegations.files.lock().is_empty());
     }
 }

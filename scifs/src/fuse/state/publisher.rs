@@ -118,7 +118,8 @@ impl Publisher {
 
     /// Works like `publish` after the last writer has closed the file, when further appends are unlikely.
     pub(crate) fn publish_and_return(&self, services: &Services, inode: Inode) -> Result<(), Errno> {
-        let pause = self.delegations.pause(inode).ok_or(Errno::IO)?;
+        let timeout = services.pager.patience().for_operations();
+        let pause = self.delegations.pause(inode, timeout).ok_or(Errno::IO)?;
         self.return_paused(services, std::slice::from_ref(&pause));
         // The pause keeps a process that has just opened the file from making the size dirty again.
         if self.has_delegated_changes(inode) { Err(Errno::IO) } else { Ok(()) }
@@ -135,8 +136,10 @@ impl Publisher {
     /// Waits for appends in progress, publishes the files' metadata and stops using their delegations, even
     /// if publishing fails.
     pub(crate) fn return_delegations(&self, services: &Services, inodes: &[Inode]) {
+        let timeout = services.pager.patience().for_operations();
         for inodes in inodes.chunks(WRITE_REPORTS_MAX) {
-            let pauses: Vec<_> = inodes.iter().filter_map(|inode| self.delegations.pause(*inode)).collect();
+            let pauses: Vec<_> =
+                inodes.iter().filter_map(|inode| self.delegations.pause(*inode, timeout)).collect();
             self.return_paused(services, &pauses);
         }
     }

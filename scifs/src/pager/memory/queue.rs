@@ -12,8 +12,7 @@ use scios::sync::{Condvar, Mutex};
 use super::watermarks::high_watermark;
 use crate::coherence::{Mode, PageId};
 use crate::pager::limits::{
-    PARKED_MAX, READ_PARK_TIMEOUT, SLOW_EVICTION_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT,
-    WRITE_TOTAL_TIMEOUT,
+    PARKED_MAX, READ_PARK_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT, WRITE_TOTAL_TIMEOUT,
 };
 use crate::pager::request::PageRequest;
 
@@ -67,7 +66,7 @@ impl Parked {
     }
 
     /// Returns whether the request must fail. Pages have had nowhere to go for the time `full_for`.
-    pub(crate) fn has_timed_out(&self, progress: Progress, full_for: Duration) -> bool {
+    pub(crate) fn has_timed_out(&self, progress: Progress, full_for: Duration, patience: Duration) -> bool {
         let timeout = match (self.mode, progress) {
             // A write must not fail before its page is known to be a hole.
             _ if self.may_exist => READ_PARK_TIMEOUT,
@@ -80,7 +79,7 @@ impl Parked {
         let total = self.started_at.elapsed();
         self.parked_at.elapsed().min(full_for) >= timeout
             || total.min(full_for) >= WRITE_TOTAL_TIMEOUT
-            || total >= SLOW_EVICTION_TIMEOUT
+            || total >= patience
     }
 }
 

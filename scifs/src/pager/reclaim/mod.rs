@@ -10,6 +10,7 @@ mod ack_requests;
 mod clock;
 mod exchange;
 mod pass;
+mod roll_call;
 mod spills;
 mod transfers;
 
@@ -25,13 +26,14 @@ use self::ack_requests::AckRequests;
 use self::clock::Clock;
 use self::exchange::Exchange;
 use self::pass::{Demand, Pass};
+pub(super) use self::roll_call::RollCall;
 use self::spills::Spills;
 use self::transfers::Transfers;
 use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
 use super::file::{FileTable, Run};
 use super::limits::{
-    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SLOW_EVICTION_TIMEOUT, SPARE_FRAMES_MAX,
+    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, ROLL_CALL_INTERVAL, SHARDS, SPARE_FRAMES_MAX,
     SPARE_FRAMES_STEP, URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
 use super::memory::watermarks::{
@@ -48,6 +50,7 @@ pub(super) struct Reclaimer {
     admission: Arc<Admission>,
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
+    roll_call: RollCall,
     state: Mutex<State>,
     /// The start of the latest passes in which no page was on its way to a member or a disk with room.
     full_since: Mutex<Option<Nanos>>,
@@ -70,6 +73,7 @@ impl Reclaimer {
         admission: &Arc<Admission>,
         files: &Arc<FileTable>,
         free: &Arc<FreeMemory>,
+        roll_call: RollCall,
     ) -> Self {
         Self {
             queue: Arc::clone(queue),
@@ -78,6 +82,7 @@ impl Reclaimer {
             admission: Arc::clone(admission),
             files: Arc::clone(files),
             free: Arc::clone(free),
+            roll_call,
             state: Mutex::default(),
             full_since: Mutex::default(),
         }
@@ -125,7 +130,7 @@ impl Reclaimer {
         let start = Nanos::monotonic();
         while is_exhausted(self.files.memory()) {
             let waited = start.elapsed();
-            if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= SLOW_EVICTION_TIMEOUT {
+            if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= self.roll_call.patience {
                 expiry::MEMORY.count();
                 return Err(PagerError::Full);
             }
@@ -160,7 +165,7 @@ impl Reclaimer {
             }
         }
         let full_for = self.full_for();
-        self.reject_parked(|parked| parked.has_timed_out(progress, full_for));
+        self.reject_parked(|parked| parked.has_timed_out(progress, full_for, self.roll_call.patience));
     }
 
     fn full_for(&self) -> Duration {
@@ -224,7 +229,9 @@ impl Reclaimer {
         };
         let progressed = pass.run();
         let has_spilled = memory.spill_status().used_bytes > spill.used_bytes;
-        if has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0)) {
+        let is_making_room =
+            has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0));
+        if is_making_room || self.is_waiting_for_silent_member(waiters) {
             *self.full_since.lock() = None;
         } else {
             self.full_since.lock().get_or_insert_with(Nanos::monotonic);
@@ -237,6 +244,13 @@ impl Reclaimer {
         }
         self.queue.end_pass(!transfers.is_idle(), is_stuck && demand.pages > 0);
         progressed || !is_stuck
+    }
+
+    fn is_waiting_for_silent_member(&self, waiters: Waiters) -> bool {
+        let may_time_out = waiters.requests || is_exhausted(self.files.memory());
+        may_time_out
+            && self.full_for() >= ROLL_CALL_INTERVAL
+            && self.roll_call.finds_silent_member(&self.free)
     }
 
     /// Counts the pages of an eviction that have neither left nor been mapped again.
