@@ -103,8 +103,8 @@ Node options (-o):
   realtime=on|off       give the threads that move pages real-time priority where that is
                         permitted; CPU quotas do not limit them (default: on)
   failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
-                        on all nodes (default: 10000)
-  voters=3|5            maximum number of voting members (default: 3)
+                        on all nodes (default: 10000, or 600000 in a job with --hosts)
+  voters=1|3|5          maximum number of voting members (default: 3)
   state=DIR             save the files in DIR periodically and when the cluster stops, and
                         restore them when this node creates a cluster
   checkpoint_s=N        seconds between the checkpoints in state=, or 0 for none (default: 300)

@@ -150,6 +150,11 @@ impl Client {
         self.perform(Call::Recover { force })
     }
 
+    /// Has the leader remove the member that listens on an address at once. Its process must have exited.
+    pub fn declare_dead(&self, address: &str) -> Result<(), ControlError> {
+        self.perform(Call::DeclareDead { address: address.into() })
+    }
+
     /// Reports what would block a departure. `elapsed` is the time for which the caller has been asking.
     pub fn check_leave(&self, elapsed: Duration) -> Result<LeaveProgress, ControlError> {
         match self.call(Call::CheckLeave { elapsed_ms: elapsed.as_millis() as u64 })? {

@@ -74,6 +74,7 @@ pub enum Call {
     Browse { access: Access, selection: Selection },
     Resize { size: String },
     Recover { force: bool },
+    DeclareDead { address: String },
     CheckLeave { elapsed_ms: u64 },
     Leave,
     ForceLeave,

@@ -315,8 +315,8 @@ pub const RECOVERIES_REMEMBERED_MAX: usize = 8;
 /// Minimum failure timeout. With less, a busy node would be declared dead.
 pub const FAILURE_TIMEOUT_MS_MIN: u64 = 100;
 
-/// Maximum failure timeout. With more, processes waiting on a dead node would appear hung.
-pub const FAILURE_TIMEOUT_MS_MAX: u64 = 600_000;
+/// Maximum failure timeout. A job may wait for a host overnight.
+pub const FAILURE_TIMEOUT_MS_MAX: u64 = 86_400_000;
 
 /// Maximum number of `join=` addresses.
 pub const JOIN_ADDRESSES_MAX: usize = 64;

@@ -176,7 +176,7 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("voters", "voters=3", |builder, text| {
-        builder.options.voters = choice("voters", text, &[("3", 3), ("5", 5)])?;
+        builder.options.voters = choice("voters", text, &[("1", 1), ("3", 3), ("5", 5)])?;
         Ok(())
     }),
     value("metrics", "metrics=127.0.0.1:9100", |builder, text| {

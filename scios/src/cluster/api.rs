@@ -130,8 +130,8 @@ pub enum Input {
     Recover {
         cluster: Option<u64>,
     },
-    /// Makes a leader treat a member as timed out. Only the [failpoint](crate::failpoint) may cause this,
-    /// because it has ended the member's lease.
+    /// Makes a leader treat a member as timed out. Its lease must have ended, because it has exited or
+    /// through the [failpoint](crate::failpoint).
     TimeOut {
         member: NodeId,
     },

@@ -239,6 +239,11 @@ impl<M: StateMachine> ClusterNode<M> {
         self.feed(Input::Recover { cluster });
     }
 
+    /// Removes a member that has exited, if this node is the leader.
+    pub fn declare_dead(&self, member: NodeId) {
+        self.feed(Input::TimeOut { member });
+    }
+
     fn feed(&self, input: Input) {
         {
             let mut cluster = self.cluster.lock();

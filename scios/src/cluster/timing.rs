@@ -13,6 +13,10 @@ pub const CLOCK_DRIFT_MAX_PERCENT: u32 = 10;
 /// Caps the renewal interval. Renewals carry free-memory reports, and stale reports make members look full.
 const RENEW_MAX: Duration = Duration::from_millis(500);
 
+/// Caps a tick. Redials and retransmissions wait for one, and must not take minutes where members are awaited
+/// for an hour.
+const TICK_MAX: Duration = Duration::from_millis(1500);
+
 /// The timeouts of a cluster. All members must use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
@@ -40,7 +44,7 @@ impl Timing {
     /// The ratios `lease / failure` and `leader_lease / promise` are 0.8, which is below (1-ρ)/(1+ρ) = 0.818
     /// for a drift ρ of 10 %.
     pub fn new(failure: Duration) -> Self {
-        let tick = failure / 80;
+        let tick = TICK_MAX.min(failure / 80);
         let promise = tick * ELECTION_TICKS as u32;
         Self {
             failure,
@@ -90,7 +94,7 @@ mod tests {
     fn ratios_are_safe_under_maximum_clock_drift() {
         let slow = 100 - CLOCK_DRIFT_MAX_PERCENT;
         let fast = 100 + CLOCK_DRIFT_MAX_PERCENT;
-        for ms in [400, 2_000, 600_000] {
+        for ms in [400, 2_000, 600_000, 86_400_000] {
             let t = Timing::new(Duration::from_millis(ms));
             // A lease must expire at its holder first, even if that clock is slow and the grantor's is fast.
             assert!(t.lease * fast <= t.failure * slow);

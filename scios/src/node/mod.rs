@@ -141,6 +141,16 @@ impl Node {
         Ok(())
     }
 
+    /// Removes the member that listens on an address without waiting for the failure timeout. Its process must
+    /// have exited. This has no effect unless this node is the leader.
+    pub fn declare_dead(&self, address: &str) {
+        let incarnation = self.incarnation();
+        let cluster = incarnation.cluster();
+        for member in cluster.view().members().filter(|member| member.address == address) {
+            cluster.declare_dead(member.id);
+        }
+    }
+
     pub fn status(&self) -> NodeStatus {
         let backoff = self.shared.backoff_end.lock().saturating_duration_since(Instant::now());
         status::collect(&self.shared.config, &self.incarnation(), &self.shared.resources.memory, backoff)

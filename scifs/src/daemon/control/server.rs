@@ -200,6 +200,10 @@ fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             node.recover(force).map_err(failed)?;
             Response::Done
         }
+        Call::DeclareDead { address } => {
+            node.declare_dead(&address);
+            Response::Done
+        }
         Call::CheckLeave { elapsed_ms } => {
             Response::CheckLeave(departure.check(Duration::from_millis(elapsed_ms)))
         }
