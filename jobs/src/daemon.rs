@@ -97,7 +97,7 @@ impl Daemon {
         let mut child = supervisor.spawn_helper(sys::tie_to_parent(&mut command))?;
         if let Some(output) = child.stdout.take() {
             let inputs = supervisor.inputs();
-            let control = Client::new(runtime.join(format!("{name}.sock")));
+            let control = control(runtime, name);
             // A node in the foreground prints one line, when it is ready.
             thread::spawn(move || {
                 if let Some(Ok(_)) = BufReader::new(output).lines().next() {
@@ -141,6 +141,10 @@ impl Daemon {
             process.wait(EXIT_TIMEOUT);
         }
     }
+}
+
+pub(crate) fn control(runtime: &Path, name: &str) -> Client {
+    Client::new(runtime.join(format!("{name}.sock")))
 }
 
 fn identify(control: &Client) -> News {

@@ -15,6 +15,8 @@ use crate::text::signal_name;
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
+const JOB_FAILED: &str = "the job failed: ";
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) message: String,
@@ -31,7 +33,12 @@ impl Failure {
 
     /// Describes the failure of a running job.
     pub(crate) fn of_job(cause: &str) -> Self {
-        Self::new(format!("the job failed: {cause}"))
+        Self::new(format!("{JOB_FAILED}{cause}"))
+    }
+
+    /// Undoes [`Self::of_job`] for a failure that the job survives.
+    pub(crate) fn only_cause(self) -> Self {
+        Self { message: self.message.trim_start_matches(JOB_FAILED).into(), ..self }
     }
 
     pub(crate) fn fatal(error: impl Into<CliError>) -> Self {

@@ -39,7 +39,7 @@ use scifs_command::CliError;
 use scifs_control::exit::Exit;
 use scifs_control::options::Options;
 
-pub use cluster::Network;
+pub use cluster::{Network, is_node_of_hosts, leave_job};
 pub use error::{IoContext, JobError};
 pub use memory::Tenant;
 pub use sys::tie_to_parent;

@@ -18,8 +18,8 @@ use scifs_command::CliError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use signal_hook::iterator::{Signals, SignalsInfo};
 
 use crate::children::{self, Paused, Suspended};
 use crate::text::complain;
@@ -48,6 +48,17 @@ pub(crate) fn supervise(role: &mut impl Role) {
         let event = role.supervisor().next_event();
         role.handle(event);
     }
+}
+
+/// Performs an action on another thread whenever this very process gets SIGTERM.
+pub(crate) fn on_sigterm(action: impl Fn() + Send + 'static) -> Result<(), CliError> {
+    let mut signals = Signals::new([SIGTERM]).map_err(CliError::Signals)?;
+    thread::spawn(move || {
+        for _ in signals.forever() {
+            action();
+        }
+    });
+    Ok(())
 }
 
 #[derive(Debug)]

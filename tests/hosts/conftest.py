@@ -150,6 +150,7 @@ def home(tmp_path_factory):
     shutil.copy(os.environ["SCIFS_JVM_JAR"], home / "scifs/scifs-jvm.jar")
     subprocess.run(["gcc", "-O1", "-fopenmp", "-o", home / "team", HERE / "team.c"], check=True)
     subprocess.run(["gcc", "-O1", "-shared", "-fPIC", "-o", home / "where.so", HERE / "where.c"], check=True)
+    subprocess.run(["gcc", "-O1", "-pthread", "-o", home / "steady", HERE / "steady.c"], check=True)
     shutil.copy(HERE / "workers.py", home)
     heat = [SOURCES / "examples/restart/heat.c", f"-I{SOURCES}/bindings/c/include", f"-L{built}", "-lscifs"]
     subprocess.run(["gcc", "-O1", "-o", home / "heat", *heat], check=True)

@@ -160,7 +160,7 @@ def test_a_frozen_host_does_not_keep_the_launcher_waiting(hosts):
     frozen = hosts.pid(1, "scifs host-helper --supervisor")
     os.kill(frozen, signal.SIGSTOP)
     job.terminate()
-    # The kernel continues the supervisor once the end of ssh has orphaned its process group.
+    # The kernel continues the supervisor once the end of the helper has orphaned its process group.
     assert "lost the connection to h1" in hosts.finish(job, 128 + signal.SIGTERM)[1]
 
 
@@ -176,7 +176,7 @@ def test_a_restartable_job_survives_the_loss_of_a_host(hosts):
     run = f"scifs run {HOSTS} --state job --hold-output"
     job = hosts.start(f"{run} -- sh -c '{script}'")
     assert job.stdout.readline().startswith("step 10: heat 13872.60"), job.stderr.read()
-    os.kill(hosts.pid(1, "sshd"), signal.SIGKILL)
+    os.kill(hosts.pid(1, "/home/alice/.cache/scifs"), signal.SIGKILL)
     output, errors = hosts.finish(job, 0)
     assert "step 10" not in output and "result: 18250.79" in output
     assert "lost the connection to h1" in errors
@@ -209,7 +209,7 @@ def test_killing_the_launcher_leaves_nothing(hosts):
 @pytest.mark.parametrize(
     ("host", "victim"),
     [
-        (1, "sshd"),
+        (1, "/home/alice/.cache/scifs"),
         (1, "scifs host-helper --supervisor"),
         (0, "scifs host-helper --supervisor"),
         (1, "./team"),
@@ -222,7 +222,8 @@ def test_killing_a_part_ends_the_job(hosts, host, victim):
 
 
 def test_a_host_that_is_cut_off_cleans_up_by_itself(new_hosts):
-    job = new_hosts.start(f"{EVERYWHERE} sh -c 'echo ready; exec sleep 1000'")
+    script = "echo ready; exec sleep 1000"
+    job = new_hosts.start(f"scifs with-cluster {HOSTS} -o failure_timeout_ms=3000 -- sh -c '{script}'")
     assert [job.stdout.readline() for _ in range(3)] == ["ready\n"] * 3
     new_hosts.as_root(1, "iptables -w -A INPUT -i eth0 -j DROP; iptables -w -A OUTPUT -o eth0 -j DROP")
     assert "lost the connection to h1" in new_hosts.finish(job, FAILED)[1]

@@ -9,6 +9,7 @@ use scifs_control::exit::Exit;
 use scifs_control::reports::departure::{Blocker, LeaveOutcome, LeaveProgress};
 use scifs_control::reports::status::Status;
 use scifs_control::{Client, ExitWatch, NodeExit};
+use scifs_jobs::watch;
 
 use crate::progress::{POLL_INTERVAL, WAITING_TEMPLATE};
 
@@ -16,10 +17,13 @@ use crate::progress::{POLL_INTERVAL, WAITING_TEMPLATE};
 ///
 /// Refuses if data would be lost, for example because the other members lack the memory for its pages.
 /// Stopping the last node ends the cluster, and discards all files unless the node has state=.
+///
+/// On a host of scifs spread --hosts, this gives the host back. The job's processes, threads and memory move to
+/// its other hosts, and the job goes on.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Node name, mountpoint or control socket path
-    node: String,
+    /// Node name, mountpoint, control socket path or job ID (default: your job on this host)
+    node: Option<String>,
     /// Leave even if some pages cannot be handed over, and lose them
     #[arg(short, long)]
     force: bool,
@@ -47,17 +51,41 @@ enum LeaveError {
     StillInUse { node: String },
     #[error("{node} exited before it had handed over its pages; check its log")]
     Died { node: String },
+    #[error("you have no job on this host; name the node that is to leave")]
+    NoJob,
+    #[error("a job does not discard its memory; leave without --force, or end the job")]
+    ForcedJob,
+    #[error("only a job with --hosts can give a host back; end the job instead")]
+    OtherJob,
 }
 
 impl CommandError for LeaveError {
     fn exit(&self) -> Exit {
-        Exit::Failed
+        match self {
+            Self::NoJob | Self::ForcedJob => Exit::Usage,
+            _ => Exit::Failed,
+        }
     }
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let node = nodes::resolve(&args.node)?;
-    LeavingNode::connect(&node, &args.node)?.stop(args.force, || Ok(node.leave()?))
+    let (node, label) = match &args.node {
+        Some(name) => match watch::job_with_id(name) {
+            Some(job) => (job.node, job.id),
+            None => (nodes::resolve(name)?, name.clone()),
+        },
+        None => {
+            let job = watch::default_job("leave")?.ok_or(LeaveError::NoJob)?;
+            (job.node, job.id)
+        }
+    };
+    if scifs_jobs::is_node_of_hosts(&node) {
+        return if args.force { Err(LeaveError::ForcedJob.into()) } else { scifs_jobs::leave_job(&node) };
+    }
+    if watch::running_jobs().iter().any(|job| job.id == label) {
+        return Err(LeaveError::OtherJob.into());
+    }
+    LeavingNode::connect(&node, &label)?.stop(args.force, || Ok(node.leave()?))
 }
 
 /// A local node that is about to leave.

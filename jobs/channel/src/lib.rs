@@ -7,7 +7,8 @@
 //!
 //! The user owns the socket, sets its timeouts and options, and chooses the encoding of the messages.
 
-use std::borrow::Borrow;
+pub mod roster;
+
 use std::io::{self, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -89,6 +90,46 @@ fn greet(mut stream: &TcpStream, handshake: &mut HandshakeState) -> io::Result<(
     stream.write_all(&greeting[..bytes])
 }
 
+/// The owner of a channel's stream.
+pub trait Socket {
+    fn stream(&self) -> &TcpStream;
+
+    /// Decides whether a read or write continues after the stream's timeout has expired. It fails by default.
+    fn keep_waiting(&self) -> io::Result<()> {
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+impl Socket for TcpStream {
+    fn stream(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl<S: Socket> Socket for Arc<S> {
+    fn stream(&self) -> &TcpStream {
+        S::stream(self)
+    }
+
+    fn keep_waiting(&self) -> io::Result<()> {
+        S::keep_waiting(self)
+    }
+}
+
+/// Repeats an operation on a stream for as long as its owner wants to wait.
+fn patiently<T>(
+    socket: &impl Socket,
+    mut operation: impl FnMut(&TcpStream) -> io::Result<T>,
+) -> io::Result<T> {
+    loop {
+        match operation(socket.stream()) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => socket.keep_waiting()?,
+            result => return result,
+        }
+    }
+}
+
 /// The result of a handshake.
 #[derive(Debug)]
 pub struct Session {
@@ -103,7 +144,7 @@ impl Session {
 
     /// Returns the two directions of the channel, which different threads may use. `socket` has the stream
     /// of the handshake or a duplicate of it, and is dropped with the last of them.
-    pub fn split<S: Borrow<TcpStream>>(self, socket: S) -> (Sender<S>, Receiver<S>) {
+    pub fn split<S: Socket>(self, socket: S) -> (Sender<S>, Receiver<S>) {
         let shared = Arc::new(Shared { socket, session: self });
         let receiver = Receiver { reader: BufReader::new(Reader(Arc::clone(&shared))), records: 0 };
         (Sender { shared, records: 0 }, receiver)
@@ -123,7 +164,7 @@ pub struct Sender<S> {
     records: u64,
 }
 
-impl<S: Borrow<TcpStream>> Sender<S> {
+impl<S: Socket> Sender<S> {
     /// Sends a message, with one system call for each record.
     pub fn send(&mut self, message: &[u8]) -> io::Result<()> {
         self.shared.session.protocol.check_length(message.len())?;
@@ -144,22 +185,29 @@ impl<S: Borrow<TcpStream>> Sender<S> {
         length.copy_from_slice(&(sealed.len() as u16).to_le_bytes());
         self.shared.session.cipher.write_message(self.records, payload, sealed).map_err(io::Error::other)?;
         self.records += 1;
-        // Unlike write(2), this sends no SIGPIPE.
-        self.stream().write_all(&record)
+        let mut rest = &record[..];
+        while !rest.is_empty() {
+            // Unlike write(2), this sends no SIGPIPE.
+            rest = &rest[patiently(&self.shared.socket, |mut stream| stream.write(rest))?..];
+        }
+        Ok(())
     }
 
     pub fn stream(&self) -> &TcpStream {
-        self.shared.socket.borrow()
+        self.shared.socket.stream()
+    }
+
+    pub fn socket(&self) -> &S {
+        &self.shared.socket
     }
 }
 
 #[derive(Debug)]
 struct Reader<S>(Arc<Shared<S>>);
 
-impl<S: Borrow<TcpStream>> Read for Reader<S> {
+impl<S: Socket> Read for Reader<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut stream: &TcpStream = self.0.socket.borrow();
-        stream.read(buffer)
+        patiently(&self.0.socket, |mut stream| stream.read(buffer))
     }
 }
 
@@ -170,7 +218,7 @@ pub struct Receiver<S> {
     records: u64,
 }
 
-impl<S: Borrow<TcpStream>> Receiver<S> {
+impl<S: Socket> Receiver<S> {
     pub fn receive(&mut self) -> io::Result<Vec<u8>> {
         let mut message = Vec::new();
         loop {

@@ -6,26 +6,28 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
 use rustix::io::Errno;
+use serde::de::DeserializeOwned;
 
 use super::Network;
 use super::channel::Channel;
 use super::error::ClusterError;
 use super::handshakes::Handshakes;
-use super::messages::{Key, Report};
+use super::messages::Key;
 
 /// A connection with its first message, or the error after which no more are accepted.
-pub(super) type Visit = io::Result<(Channel, Report)>;
+pub(super) type Visit<T> = io::Result<(Channel, T)>;
 
 /// Stops accepting connections when it is dropped.
 pub(crate) struct Door(Arc<TcpListener>);
 
 impl Door {
-    pub(super) fn open(
+    pub(super) fn open<T: DeserializeOwned>(
         listener: TcpListener,
         key: Key,
-        deliver: impl Fn(Visit) + Clone + Send + 'static,
+        deliver: impl Fn(Visit<T>) + Clone + Send + 'static,
     ) -> Self {
         let listener = Arc::new(listener);
         let door = Self(Arc::clone(&listener));
@@ -35,7 +37,22 @@ impl Door {
 
     /// Opens a door that only answers [`probe`].
     pub(crate) fn for_probes(network: &Network, key: Key) -> Result<Self, ClusterError> {
-        Ok(Self::open(network.listen(None)?, key, drop))
+        Ok(Self::open(network.listen(None)?, key, drop::<Visit<()>>))
+    }
+
+    /// Opens a door whose visitors send `()` first.
+    pub(crate) fn for_channels(
+        network: &Network,
+        key: Key,
+    ) -> Result<(Self, Receiver<Channel>), ClusterError> {
+        let (sender, channels) = unbounded();
+        let deliver = move |visit: Visit<()>| {
+            if let Ok((channel, ())) = visit {
+                // Sending fails only after the door has been closed.
+                let _ = sender.send(channel);
+            }
+        };
+        Ok((Self::open(network.listen(None)?, key, deliver), channels))
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -50,7 +67,11 @@ impl Drop for Door {
     }
 }
 
-fn accept(listener: &TcpListener, key: Key, deliver: impl Fn(Visit) + Clone + Send + 'static) {
+fn accept<T: DeserializeOwned>(
+    listener: &TcpListener,
+    key: Key,
+    deliver: impl Fn(Visit<T>) + Clone + Send + 'static,
+) {
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
     for (id, stream) in listener.incoming().enumerate() {
         let stream = match stream {

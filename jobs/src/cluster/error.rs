@@ -2,7 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use indicatif::HumanDuration;
 use scifs_command::CommandError;
 use scifs_control::exit::Exit;
 
@@ -58,6 +60,13 @@ pub(crate) enum ClusterError {
     EndedEarly(u32),
     #[error("rank {rank} on {host} was killed, or its host has failed")]
     RankLost { rank: u32, host: String },
+    #[error(
+        "rank {rank} on {host} has been silent for more than {}; to wait longer, raise -o failure_timeout_ms=",
+        HumanDuration(*time)
+    )]
+    RankSilent { rank: u32, host: String, time: Duration },
+    #[error("rank {rank} on {host} has received SIGTERM, but {reason}")]
+    CannotLeave { rank: u32, host: String, reason: &'static str },
     #[error("rank 0 was killed, or its host has failed")]
     HubLost,
     #[error("the node on {host} has failed: {cause}")]
@@ -98,6 +107,8 @@ impl CommandError for ClusterError {
             | Self::EndedEarly(_)
             | Self::NotMounted { .. }
             | Self::RankLost { .. }
+            | Self::RankSilent { .. }
+            | Self::CannotLeave { .. }
             | Self::HubLost => Exit::Failed,
             Self::Node { exit, .. } => *exit,
         }
@@ -108,7 +119,10 @@ impl From<ClusterError> for Failure {
     fn from(error: ClusterError) -> Self {
         let is_loss = matches!(
             error,
-            ClusterError::Node { .. } | ClusterError::RankLost { .. } | ClusterError::HubLost
+            ClusterError::Node { .. }
+                | ClusterError::RankLost { .. }
+                | ClusterError::RankSilent { .. }
+                | ClusterError::HubLost
         );
         Self { is_fatal: !is_loss, ..Self::fatal(error) }
     }

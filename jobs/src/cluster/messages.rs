@@ -23,6 +23,14 @@ pub(super) enum Report {
         address: String,
     },
     Failed(Failure),
+    /// The rank's node has exited, although it was not asked to. `Failed` follows.
+    NodeExited,
+    /// The host is to be given back. It `is_forced` if the host is shutting down whatever the answer is.
+    Leaving {
+        is_forced: bool,
+    },
+    /// The rank's node has handed over its pages.
+    Left,
     /// The hub passes this on to all ranks.
     Announce(Announcement),
     /// The rank no longer uses the cluster.
@@ -40,9 +48,13 @@ pub(super) enum Instruction {
     },
     Abort(Failure),
     Announce(Announcement),
+    /// Answers `Leaving` with the reason why the job needs the host.
+    Stay(String),
+    /// Answers `Leaving` once nothing runs on the host any more.
+    Leave,
     /// The nodes are about to be killed, and must not log the loss of each other. The answer is `Finished`.
     Mute,
-    /// All ranks have finished. This is the last message.
+    /// All ranks have finished, or the job goes on without the recipient. This is the last message.
     End,
 }
 
@@ -54,7 +66,7 @@ pub(crate) enum Announcement {
     Exited,
 }
 
-/// Tells rank 0 that the ssh connection to another rank has ended.
+/// Tells rank 0 that the helper of another rank has ended.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LostRank(pub(crate) u32);
 

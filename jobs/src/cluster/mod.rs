@@ -12,6 +12,7 @@
 //! The channels do not depend on the cluster. They thus also carry the failures of a cluster that has not
 //! formed yet or has lost its quorum, and a rank that is killed is noticed at once.
 
+mod attendance;
 mod channel;
 mod directory;
 mod door;
@@ -19,34 +20,48 @@ mod error;
 mod handshakes;
 mod hub;
 mod invitation;
+mod leave;
 mod messages;
 mod network;
 mod node;
+mod patience;
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::thread;
+use std::time::Duration;
 
 use scifs_command::CliError;
 use scifs_control::options::Options;
 use serde::{Deserialize, Serialize};
 
-use crate::daemon::{Detach, News};
+use crate::daemon::{Cause, Detach, News};
 use crate::failure::Failure;
+use crate::lines;
+use crate::memory::with_any_size;
 use crate::rendezvous::Place;
 use crate::supervisor::Supervisor;
-use channel::Channel;
+use crate::text::complain;
+use channel::Silence;
 use error::ClusterError;
 use hub::Hub;
+use leave::Answer;
 use messages::{Arrival, Instruction, NodePlan, Report};
 use node::Node;
 
+pub(crate) use channel::Channel;
 pub(crate) use directory::{Paths, remove_abandoned};
 pub(crate) use door::{Door, probe};
+pub use leave::{is_node_of_hosts, leave_job};
 pub(crate) use messages::{Announcement, Endpoint, Host, Key, LostRank};
 pub use network::Network;
 pub(crate) use network::{Address, addresses};
+pub(crate) use patience::Patience;
+
+/// The least time for which a job without `--hosts` waits for a silent rank.
+const SILENCE_LIMIT_MIN: Duration = Duration::from_secs(30);
 
 /// How the ranks find the hub.
 #[derive(Clone, Debug)]
@@ -62,6 +77,7 @@ pub(crate) struct Arrangement {
     pub(crate) key: Key,
     /// That of this rank's node.
     pub(crate) endpoint: Endpoint,
+    pub(crate) patience: Patience,
 }
 
 #[derive(Clone, Debug)]
@@ -101,6 +117,17 @@ impl Config {
         }
     }
 
+    /// Returns the silence after which a rank or the hub counts as lost.
+    fn silence_limit(&self) -> Duration {
+        if let Some(arrangement) = self.arrangement() {
+            return arrangement.patience.limit();
+        }
+        // The launcher has checked the options.
+        let of_nodes =
+            Options::load(&with_any_size(&self.options), None).map_or(0, |it| it.failure_timeout_ms);
+        SILENCE_LIMIT_MIN.max(Duration::from_millis(of_nodes))
+    }
+
     pub(crate) fn describe_rank(&self) -> String {
         describe_rank(self.place.rank)
     }
@@ -119,6 +146,9 @@ pub(crate) enum Change {
     /// This or another rank has failed. The nodes that are left still run until all ranks have finished.
     Failed(Failure),
     Announced(Announcement),
+    /// The host is leaving, and nothing of the program is here any more. The owner ends its command, and then
+    /// calls [`JobCluster::hand_over`].
+    Evacuated,
     /// No rank needs this host's node any more.
     Ended,
 }
@@ -126,6 +156,11 @@ pub(crate) enum Change {
 /// A message from a background thread, for [`JobCluster::handle`].
 #[derive(Debug)]
 pub(crate) struct Input(Message);
+
+impl Input {
+    /// Says that the host is shutting down.
+    pub(crate) const SHUTDOWN: Self = Self(Message::Leave(None));
+}
 
 impl From<LostRank> for Input {
     fn from(lost: LostRank) -> Self {
@@ -147,6 +182,9 @@ enum Message {
     Node(News),
     Lost(LostRank),
     Announce(Announcement),
+    /// Contains the connection of `scifs leave`, unless the host is shutting down.
+    Leave(Option<UnixStream>),
+    HandoverBlocked(String),
 }
 
 /// One rank's part of a job's cluster. The owner passes its supervisor's inputs to [`Self::handle`], and the
@@ -154,12 +192,17 @@ enum Message {
 #[derive(Debug)]
 pub(crate) struct JobCluster {
     config: Config,
-    /// The connection to the hub, while it exists.
+    /// The connection to the hub, once it exists.
     channel: Option<Channel>,
+    /// The hub has said its last word, or is lost.
+    has_ended: bool,
     /// Only rank 0 has the hub.
     hub: Option<Hub>,
     /// Only the lowest rank of a host has the node.
     node: Option<Node>,
+    is_handing_over: bool,
+    /// The commands that wait for this host to leave.
+    requesters: Vec<UnixStream>,
 }
 
 impl JobCluster {
@@ -169,7 +212,15 @@ impl JobCluster {
         listener: Option<TcpListener>,
         supervisor: &Supervisor<Input, T>,
     ) -> Result<Self, CliError> {
-        let mut cluster = Self { config, channel: None, hub: None, node: None };
+        let mut cluster = Self {
+            config,
+            channel: None,
+            has_ended: false,
+            hub: None,
+            node: None,
+            is_handing_over: false,
+            requesters: Vec::new(),
+        };
         if cluster.config.place.rank == 0 {
             let (hub, channel) = Hub::open(&cluster.config, listener)?;
             cluster.hub = Some(hub);
@@ -191,7 +242,9 @@ impl JobCluster {
     /// Advances the protocol, and returns the changes that follow from the input.
     pub(crate) fn handle<T>(&mut self, input: Input, supervisor: &mut Supervisor<Input, T>) -> Vec<Change> {
         self.try_handle(input.0, supervisor).unwrap_or_else(|error| {
-            let failure = Failure::from(error);
+            let mut failure = Failure::from(error);
+            // With `--hosts`, the node of rank 0 is the only voter.
+            failure.is_fatal |= self.hub.is_some() && self.config.arrangement().is_some();
             self.fail(failure.clone());
             vec![Change::Failed(failure)]
         })
@@ -214,11 +267,11 @@ impl JobCluster {
                 self.report(&Report::Finished);
             }
             Message::Instruction(Instruction::End) => {
-                self.disconnect();
+                self.has_ended = true;
                 return Ok(vec![Change::Ended]);
             }
-            Message::Disconnected if self.channel.is_some() => {
-                self.disconnect();
+            Message::Disconnected if self.is_connected() => {
+                self.has_ended = true;
                 return Ok(vec![Change::Failed(Failure::from(ClusterError::HubLost)), Change::Ended]);
             }
             Message::Disconnected => {}
@@ -232,14 +285,65 @@ impl JobCluster {
             Message::Node(News::Mounted(identity)) => {
                 self.report(&Report::Mounted { address: identity.address })
             }
-            Message::Node(News::Failed(cause)) => return Err(node::explain(cause)),
+            Message::Node(News::Failed(cause)) => self.on_node_failure(cause)?,
+            Message::Leave(requester) => {
+                self.report(&Report::Leaving { is_forced: requester.is_none() });
+                self.requesters.extend(requester);
+            }
+            Message::Instruction(Instruction::Stay(reason)) => {
+                self.answer(&Answer::Refused(reason));
+                self.requesters.clear();
+            }
+            Message::Instruction(Instruction::Leave) => return Ok(vec![Change::Evacuated]),
+            Message::HandoverBlocked(blocker) => {
+                let message = format!("{} stays until its pages are safe: {blocker}", host_name());
+                complain(&message);
+                self.answer(&Answer::Blocked(message));
+            }
         }
         Ok(Vec::new())
+    }
+
+    fn on_node_failure(&self, cause: Cause) -> Result<(), ClusterError> {
+        match cause {
+            Cause::Exited { status, .. } if status.success() && self.is_handing_over => {
+                self.report(&Report::Left);
+                self.answer(&Answer::Left);
+                return Ok(());
+            }
+            Cause::Exited { .. } => self.report(&Report::NodeExited),
+            Cause::Unreachable(_) => {}
+        }
+        Err(node::explain(cause))
+    }
+
+    /// Lets the node hand over its pages and exit. [`Change::Ended`] follows.
+    pub(crate) fn hand_over<T>(&mut self, supervisor: &Supervisor<Input, T>) {
+        let Some(node) = &self.node else { return };
+        self.is_handing_over = true;
+        node.daemon().mute();
+        let control = node::control(node.paths(), self.config.place.rank);
+        let inputs = supervisor.inputs();
+        thread::spawn(move || {
+            leave::hand_over(&control, |it| inputs.send(Input(Message::HandoverBlocked(it))))
+        });
+    }
+
+    fn answer(&self, answer: &Answer) {
+        for requester in &self.requesters {
+            lines::send(requester, answer);
+        }
     }
 
     fn arrive<T>(&mut self, channel: Channel, supervisor: &Supervisor<Input, T>) {
         channel.send(&Report::Arrived(Arrival::of_this_process(&self.config)));
         self.channel = Some(channel.clone());
+        let inputs = supervisor.inputs();
+        channel.keep_watch(self.config.silence_limit(), move |silence| {
+            if matches!(silence, Silence::TooLong) {
+                inputs.send(Input(Message::Disconnected));
+            }
+        });
         let inputs = supervisor.inputs();
         thread::spawn(move || {
             while let Ok(instruction) = channel.receive() {
@@ -255,7 +359,12 @@ impl JobCluster {
         supervisor: &mut Supervisor<Input, T>,
     ) -> Result<(), ClusterError> {
         remove_abandoned(self.config.detach);
-        self.node = Some(Node::start(&self.config, plan, supervisor)?);
+        let runtime = &self.node.insert(Node::start(&self.config, plan, supervisor)?).paths().runtime;
+        if self.config.arrangement().is_some() {
+            let inputs = supervisor.inputs();
+            leave::listen(runtime, move |requester| inputs.send(Input(Message::Leave(Some(requester)))))
+                .map_err(ClusterError::local("create a socket in", runtime))?;
+        }
         Ok(())
     }
 
@@ -265,14 +374,8 @@ impl JobCluster {
         }
     }
 
-    fn disconnect(&mut self) {
-        if let Some(channel) = self.channel.take() {
-            channel.close();
-        }
-    }
-
     pub(crate) fn is_connected(&self) -> bool {
-        self.channel.is_some()
+        self.channel.is_some() && !self.has_ended
     }
 
     /// Makes the job fail on all ranks.
@@ -291,17 +394,25 @@ impl JobCluster {
     /// come.
     pub(crate) fn finish(&self) -> bool {
         self.report(&Report::Finished);
-        self.channel.is_some()
+        self.is_connected()
     }
 
     /// Kills the node, and removes its mount and files. Before [`Change::Ended`], this makes the job fail.
-    pub(crate) fn close(mut self) -> Result<(), CliError> {
-        self.disconnect();
+    pub(crate) fn close(self) -> Result<(), CliError> {
+        let disconnect = || {
+            if let Some(channel) = &self.channel {
+                channel.close();
+            }
+        };
         // The hub may not have told all ranks how the job ended.
         if let Some(hub) = self.hub {
+            disconnect();
             hub.join();
         }
-        self.node.map_or(Ok(()), |node| node.stop(self.config.detach))
+        let stopped = self.node.map_or(Ok(()), |node| node.stop(self.config.detach));
+        // The hub takes this for the proof that the node has exited.
+        disconnect();
+        stopped
     }
 }
 

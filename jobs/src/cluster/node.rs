@@ -12,6 +12,7 @@ use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::CpuSet;
 use scifs_command::CliError;
+use scifs_control::Client;
 use scifs_control::exit::Exit;
 
 use super::directory::{Directories, Paths};
@@ -19,7 +20,7 @@ use super::error::ClusterError;
 use super::messages::{Key, NodePlan};
 use super::network::Port;
 use super::{Config, Input, Message, host_name};
-use crate::daemon::{Cause, Daemon, Detach, Settings};
+use crate::daemon::{self, Cause, Daemon, Detach, Settings};
 use crate::supervisor::Supervisor;
 use crate::sys;
 use crate::text::signal_name;
@@ -29,6 +30,9 @@ const LOG_VARIABLE: &str = "SCIFS_LOG";
 /// priority, and handshakes that were abandoned because many nodes have dialed each other at once.
 const LOG_FILTER: &str =
     "warn,fuser=error,scios::priority=error,scios::verbs::tcp::receiver::handshake=error";
+/// With `--hosts`, the hub reports a silent or lost host once, so the nodes need not.
+const LOSS_FILTER: &str = "scios::verbs::tcp::receiver::establish=error,scios::verbs::tcp::receiver::sweep=error,\
+    scios::cluster::membership::reconcile=error,scios::node::incarnation=error,scifs::peers::link=error";
 /// The node's name is part of the path of its control socket, which has at most 107 bytes.
 const HOST_CHARS_MAX: usize = 20;
 
@@ -45,9 +49,7 @@ impl Node {
         plan: &NodePlan,
         supervisor: &mut Supervisor<Input, T>,
     ) -> Result<Self, ClusterError> {
-        let is_plain = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-        let host: String = host_name().chars().take_while(is_plain).take(HOST_CHARS_MAX).collect();
-        let name = format!("{host}-{}", config.place.rank);
+        let name = name_of(config.place.rank);
         let arranged = config.arrangement().map(|arrangement| arrangement.endpoint);
         let endpoint = arranged.or(plan.endpoint).ok_or(ClusterError::HubLost)?;
         let port = config.network.reserve_port()?;
@@ -60,7 +62,7 @@ impl Node {
             let settings = Settings { name: &name, mountpoint, runtime, options: &options, secret };
             Daemon::start(
                 settings,
-                |command| adapt_to_batch_system(command, plan),
+                |command| adapt_to_batch_system(command, config, plan),
                 supervisor,
                 |news| Input(Message::Node(news)),
             )
@@ -75,6 +77,10 @@ impl Node {
         }
     }
 
+    pub(super) fn paths(&self) -> &Paths {
+        &self.directories.paths
+    }
+
     pub(super) fn daemon(&self) -> &Daemon {
         &self.daemon
     }
@@ -83,6 +89,17 @@ impl Node {
         self.daemon.kill();
         self.directories.remove(detach)
     }
+}
+
+/// Returns the name of the node of a rank on this host.
+fn name_of(rank: u32) -> String {
+    let is_plain = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let host: String = host_name().chars().take_while(is_plain).take(HOST_CHARS_MAX).collect();
+    format!("{host}-{rank}")
+}
+
+pub(super) fn control(paths: &Paths, rank: u32) -> Client {
+    daemon::control(&paths.runtime, &name_of(rank))
 }
 
 pub(super) fn explain(cause: Cause) -> ClusterError {
@@ -102,9 +119,10 @@ pub(super) fn explain(cause: Cause) -> ClusterError {
     ClusterError::Node { host: host_name(), cause, exit }
 }
 
-fn adapt_to_batch_system(command: &mut Command, plan: &NodePlan) {
+fn adapt_to_batch_system(command: &mut Command, config: &Config, plan: &NodePlan) {
     if std::env::var_os(LOG_VARIABLE).is_none() {
-        command.env(LOG_VARIABLE, LOG_FILTER);
+        let filters = [LOG_FILTER].into_iter().chain(config.arrangement().map(|_| LOSS_FILTER));
+        command.env(LOG_VARIABLE, Vec::from_iter(filters).join(","));
     }
     // Batch systems signal every process of a job, and its commands may need the mount to save their state.
     sys::block_signals(command, SigSet::from_iter([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]));

@@ -1,7 +1,7 @@
 //! The helper: answers the launcher's requests on one host, and then runs that host's rank.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Write};
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use crossbeam_channel::bounded;
-use rustix::process::{Resource, geteuid, getrlimit, setrlimit};
-use scifs_command::{CliError, text};
+use rustix::process::{Resource, Signal, geteuid, getrlimit, setrlimit};
+use scifs_command::{CliError, Process, text};
 use scifs_control::exit::Exit;
 use scifs_control::options::{Options, UserIds};
 use scifs_control::tools::SELF_EXE;
@@ -27,14 +27,15 @@ use super::protocol::{
     Assignment, Facts, HELPER_COMMAND, MARKER, Request, Surroundings, TrialNode, with_own_directory,
 };
 use super::session::in_parallel;
-use super::ssh::SSH_FAILED;
-use crate::cluster::{self, Config, Door, Host, Meeting};
+use super::tether::HelperEnd;
+use crate::cluster::{self, Channel, Config, Door, Host, Meeting};
 use crate::daemon::Detach;
 use crate::error::IoContext;
 use crate::memory::{NodeMemory, with_any_size};
 use crate::oom::OomWatch;
 use crate::relay::Relay;
-use crate::supervisor::Supervisor;
+use crate::supervisor::{Supervisor, on_sigterm};
+use crate::text::complain;
 use crate::{lines, sys, with_cluster};
 
 #[derive(Debug, clap::Args)]
@@ -62,7 +63,6 @@ fn serve(detach: Detach) -> Result<u8, CliError> {
     let mut node = Err("it has no node".to_owned());
     answer(collect_facts());
     let mut line = String::new();
-    // The standard input has one buffer for the whole process, so no signal that follows a request is lost.
     while io::stdin().read_line(&mut line).is_ok_and(|length| length > 0) {
         match serde_json::from_str(&std::mem::take(&mut line)).context("parse", "the launcher's request")? {
             Request::Execute(arguments) => answer(execute(&arguments)),
@@ -97,8 +97,16 @@ fn serve(detach: Detach) -> Result<u8, CliError> {
                 let error = Command::new(SELF_EXE).arg0("scifs").arg(HELPER_COMMAND).exec();
                 return Ok(Err(error).context("start", SELF_EXE)?);
             }
-            // The launcher must be able to tell this status from a failure of ssh.
-            Request::Run(assignment) => return Ok(run_rank(&assignment, detach)?.min(SSH_FAILED - 1)),
+            Request::Tether { network, key, timeout } => match Door::for_channels(&network, key) {
+                Ok((door, channels)) => {
+                    answer(Ok(door.port()));
+                    // The launcher reports it if it cannot connect.
+                    let Ok(channel) = channels.recv_timeout(timeout) else { return Ok(Exit::Failed.code()) };
+                    drop(door);
+                    return run_tethered(channel, detach);
+                }
+                Err(error) => answer(Err::<(), _>(error.to_string())),
+            },
         }
     }
     Ok(Exit::Success.code())
@@ -186,16 +194,36 @@ fn ping(node: &Node) -> Result<Vec<RoundTrips>, String> {
     in_time(node.config().failure_timeout, move || incarnation.pinger().ping_all(&incarnation))
 }
 
-/// Acts as the launcher of a rank, with the signals that arrive through ssh. Their end counts as SIGKILL.
-fn run_rank(assignment: &Assignment, detach: Detach) -> Result<u8, CliError> {
+fn run_tethered(channel: Channel, detach: Detach) -> Result<u8, CliError> {
+    let (tether, input) = HelperEnd::new(channel).context("create", "a pipe")?;
+    let code = run_rank(BufReader::new(input), detach).unwrap_or_else(|error| {
+        complain(&error.to_string());
+        error.exit().code()
+    });
+    // This fails only if the launcher is gone.
+    let _ = tether.finish(code);
+    Ok(code)
+}
+
+/// Acts as the launcher of a rank, with the signals that arrive through the tether. Their end counts as SIGKILL.
+fn run_rank(mut launcher: BufReader<PipeReader>, detach: Detach) -> Result<u8, CliError> {
+    let mut line = String::new();
+    if launcher.read_line(&mut line).context("read", "the launcher's pipe")? == 0 {
+        // The job could not be started on another host.
+        return Ok(Exit::Failed.code());
+    }
+    let assignment: Assignment = serde_json::from_str(&line).context("parse", "the launcher's message")?;
     if let Some(mask) = assignment.surroundings.umask {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(mask));
     }
     let _oom = OomWatch::start();
-    let mut relay = Relay::new(Supervisor::behind(io::stdin())?)?;
-    let (_, pipe) =
+    let mut relay = Relay::new(Supervisor::behind(launcher)?)?;
+    let (pid, pipe) =
         relay.spawn(HELPER_COMMAND, |command| assignment.surroundings.apply(command.stdin(Stdio::null())))?;
-    lines::send(pipe, assignment);
+    lines::send(pipe, &assignment);
+    if let Some(supervisor) = Process::from_pid(pid) {
+        on_sigterm(move || supervisor.signal(Signal::TERM))?;
+    }
     match relay.wait().pop() {
         Some(status) => with_cluster::conclude(status, assignment.place.rank, detach),
         None => Ok(Exit::Failed.code()),

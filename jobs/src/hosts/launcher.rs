@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::io::{self, BufReader, IsTerminal, PipeReader, PipeWriter};
 use std::net::{Shutdown, TcpListener};
 use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::{Arc, OnceLock};
@@ -18,9 +17,9 @@ use scifs_control::exit::Exit;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 
 use super::output;
-use super::protocol::{Assignment, HELPER_COMMAND, Request, offer_own_files};
+use super::protocol::{Assignment, HELPER_COMMAND, offer_own_files};
 use super::session::Session;
-use super::ssh::{Connection, SSH_FAILED};
+use super::tether::{Input, Tether};
 use crate::cluster::LostRank;
 use crate::daemon::Detach;
 use crate::error::IoContext;
@@ -31,14 +30,16 @@ use crate::text::complain;
 use crate::with_cluster::{self, Kind};
 use crate::{lines, relay, sys};
 
-/// How long a host may stay silent after rank 0 has ended. ssh notices neither a frozen rank, nor the loss of a
-/// master connection that it shares. A healthy host may need some time to free its memory.
+/// How long a host may stay silent after rank 0 has ended. Its tether does not show whether it is frozen.
+/// A healthy host may need some time to free its memory.
 const SILENCE_AFTER_EXIT: Duration = Duration::from_secs(30);
 const SILENCE_AFTER_ABORT: Duration = Duration::from_secs(5);
 
-/// Starts the ranks, and returns the job's exit code. `hub` is the socket on which rank 0 accepts the others.
+/// Starts the ranks, and returns the job's exit code. Each rank but 0 has one of the `tethers`. `hub` is
+/// the socket on which rank 0 accepts the others.
 pub(super) fn run(
     sessions: Vec<Session>,
+    tethers: Vec<Tether>,
     assignments: Vec<Assignment>,
     hub: TcpListener,
     detach: Detach,
@@ -72,15 +73,20 @@ pub(super) fn run(
         move || inputs.send(follow_first_rank(output, &first_exit))
     });
     let mut hosts = Vec::new();
-    for (session, assignment) in sessions.into_iter().zip(assignments).skip(1) {
+    for ((session, assignment), tether) in sessions.into_iter().zip(assignments).skip(1).zip(tethers) {
         let rank = assignment.place.rank;
-        let name = session.name().to_owned();
-        let connection = session.into_connection();
-        lines::send(connection.input(), &Request::Run(Box::new(assignment)));
-        hosts.push(connection.input().try_clone().context("duplicate", "a socket")?);
+        // The hub reports the loss of a host, and only the output of rank 0 matters to a single program.
+        let host = Host { rank, name: session.name().into(), is_loss_reported: kind != Kind::OneProgram };
+        lines::send(&tether.input, &assignment);
+        hosts.push(tether.input.clone());
         let inputs = supervisor.inputs();
         let first_exit = Arc::clone(&first_exit);
-        thread::spawn(move || inputs.send(follow(rank, &name, connection, &first_exit)));
+        thread::spawn(move || {
+            let login = session.into_connection();
+            let ending = follow(&host, tether, &first_exit);
+            drop(login);
+            inputs.send(ending);
+        });
     }
     let mut launcher = Launcher {
         supervisor,
@@ -131,29 +137,33 @@ fn follow_first_rank(output: PipeReader, first_exit: &FirstExit) -> Ending {
     Ending { rank: 0, code: None, has_lost_output: report_loss("rank 0", &result) }
 }
 
-/// Copies a host's standard output until its ssh exits.
-fn follow(rank: u32, name: &str, mut connection: Connection, first_exit: &FirstExit) -> Ending {
+struct Host {
+    rank: u32,
+    name: String,
+    is_loss_reported: bool,
+}
+
+/// Copies a host's standard output until its helper exits.
+fn follow(host: &Host, mut tether: Tether, first_exit: &FirstExit) -> Ending {
     let is_hopeless = |silence| {
-        first_exit.exceeded_limit(silence).is_some_and(|limit| connection.diagnostics.is_silent_for(limit))
+        first_exit.exceeded_limit(silence).is_some_and(|limit| tether.diagnostics.is_silent_for(limit))
     };
-    let result = output::forward(&mut connection.output, is_hopeless);
-    let has_lost_output = report_loss(name, &result);
-    // After an error, ssh passes this on, so that the command gets SIGPIPE. It may be waiting for room before it
-    // notices.
-    let _ = connection.output.get_ref().shutdown(Shutdown::Read);
-    let _ = io::copy(&mut connection.output, &mut io::sink());
-    let status = loop {
-        match connection.exit.recv_timeout(Duration::from_secs(1)) {
+    let result = output::forward(&mut tether.output, is_hopeless);
+    let has_lost_output = report_loss(&host.name, &result);
+    // After an error, the tether passes this on, so that the command gets SIGPIPE. It may be waiting for room before
+    // it notices.
+    let _ = tether.output.get_ref().shutdown(Shutdown::Read);
+    let _ = io::copy(&mut tether.output, &mut io::sink());
+    let code = loop {
+        match tether.exit.recv_timeout(Duration::from_secs(1)) {
             Err(error) if error.is_timeout() && !is_hopeless(Duration::MAX) => {}
             received => break received.ok(),
         }
     };
-    let mut code = status.and_then(|status| status.code()).map_or(SSH_FAILED, |code| code as u8);
-    if code == SSH_FAILED {
-        complain(&format!("lost the connection to {name}"));
-        code = Exit::Failed.code();
+    if code.is_none() && host.is_loss_reported {
+        complain(&format!("lost the connection to {}", host.name));
     }
-    Ending { rank, code: Some(code), has_lost_output }
+    Ending { rank: host.rank, code: code.or(Some(Exit::Failed.code())), has_lost_output }
 }
 
 /// Returns whether output is missing that its reader has wanted.
@@ -173,7 +183,7 @@ struct Launcher {
     /// The input of the supervisor of rank 0.
     pipe: PipeWriter,
     /// The inputs of the other hosts' helpers.
-    hosts: Vec<UnixStream>,
+    hosts: Vec<Input>,
     first_exit: Arc<FirstExit>,
     has_seen_ctrl_c: bool,
     endings: Vec<Ending>,

@@ -12,6 +12,7 @@ mod output;
 mod protocol;
 mod session;
 mod ssh;
+mod tether;
 mod trial;
 
 use std::ffi::OsString;
@@ -24,7 +25,7 @@ use scifs_control::options::UserIds;
 use scifs_control::tools::SELF_EXE;
 
 use crate::Site;
-use crate::cluster::{self, Arrangement, Endpoint, Key, Network};
+use crate::cluster::{self, Arrangement, Endpoint, Key, Network, Patience};
 use crate::daemon::Detach;
 use crate::error::IoContext;
 use crate::memory::{NodeMemory, Tenant, with_any_size};
@@ -35,6 +36,7 @@ use crate::with_cluster::{Kind, Task};
 use error::require_all;
 use protocol::{Assignment, Request, Surroundings};
 use session::{Session, on_each};
+use tether::Tether;
 
 pub(crate) use checks::check_fuse;
 pub use list::HostList;
@@ -111,10 +113,14 @@ impl Job<'_> {
     pub(crate) fn run(&self, detach: Detach) -> Result<u8, CliError> {
         // Each host checks the size itself.
         cluster::check_options(&with_any_size(self.options))?;
+        let patience = Patience::of(self.options)?;
         let mut sessions = require_all(session::open_all(self.hosts, self.timeout)?)?;
         let preparations = require_all(on_each(&mut sessions, |_, session| self.prepare(session)))?;
         let addresses = require_all(network::choose(&mut sessions, self.network)?)?;
         let transport = trial::choose_transport(&mut sessions, &addresses, self.network, self.options)?;
+        let tethers = require_all(on_each(&mut sessions[1..], |index, session| {
+            Tether::tie(session, addresses[index + 1].ip, self.network, patience, self.timeout)
+        }))?;
         let size = sessions.len() as u32;
         complain(&format!("{} over {}", count(size.into(), "host"), transport.describe(&addresses[0])));
 
@@ -128,7 +134,7 @@ impl Job<'_> {
         task.label.hosts = sessions.iter().map(|session| session.name().into()).collect();
         let mut assignments = Vec::new();
         for (rank, Preparation { surroundings, options }) in preparations.into_iter().enumerate() {
-            let mut options = [transport.options.clone(), options].concat();
+            let mut options = [transport.options.clone(), options, vec![patience.node_options()]].concat();
             let facts = sessions[rank].facts();
             if (facts.uid, facts.gid) != (user.uid, user.gid) {
                 options.push(format!("map_user={}:{}", user.uid, user.gid));
@@ -141,12 +147,13 @@ impl Job<'_> {
                     hub: hub_address,
                     key,
                     endpoint: Endpoint { secret, listen: addresses[rank].ip },
+                    patience,
                 },
                 task: task.clone(),
                 surroundings,
             });
         }
-        launcher::run(sessions, assignments, hub, detach)
+        launcher::run(sessions, tethers, assignments, hub, detach)
     }
 
     /// Checks that a host has the memory for its node, and returns the options that set the size.

@@ -123,6 +123,11 @@ impl Diagnostics {
         }
     }
 
+    /// Prints nothing from now on.
+    pub(super) fn hold(&self) {
+        self.0.lock().is_released = false;
+    }
+
     /// Blocks while output is waiting for its reader, which is no silence of the host.
     pub(super) fn is_silent_for(&self, time: Duration) -> bool {
         self.0.lock().last_output.is_none_or(|last| last.elapsed() >= time)

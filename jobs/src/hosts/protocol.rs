@@ -1,4 +1,4 @@
-//! The messages between the launcher and the helper on each host. They travel only through ssh.
+//! The messages between the launcher and the helper on each host. They travel through ssh.
 //!
 //! A helper first sends its [`Facts`]. It answers each [`Request`] with a `Result`, whose error is a text.
 
@@ -69,8 +69,13 @@ pub(super) enum Request {
     /// Starts the helper again, which frees its ports and threads whatever they are waiting for. Returns the
     /// facts.
     Reset,
-    /// Runs the host's rank. There is no answer: the further input is signals, and the output is the rank's.
-    Run(Box<Assignment>),
+    /// Returns a port on which the helper waits for its [tether](super::tether). That brings the [`Assignment`] of
+    /// the host's rank, which the helper then runs.
+    Tether {
+        network: Network,
+        key: Key,
+        timeout: Duration,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

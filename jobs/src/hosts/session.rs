@@ -73,7 +73,10 @@ impl Session {
         self.ask::<Facts>(&Request::Reset).map(drop)
     }
 
+    /// Returns the connection, of which a running job no longer needs or prints anything. The login lasts as long
+    /// as that, because some systems kill a user's processes or unmount the home after the last one.
     pub(super) fn into_connection(self) -> Connection {
+        self.connection.diagnostics.hold();
         self.connection
     }
 }

@@ -21,8 +21,6 @@ use crate::cluster::{self, host_name};
 use crate::supervisor::JOB_SIGNALS;
 use crate::sys;
 
-/// The exit code with which ssh reports its own errors.
-pub(super) const SSH_FAILED: u8 = 255;
 /// Ends ssh. Unlike SIGKILL, it lets a prompt for a password restore the terminal.
 const END_SIGNAL: Signal = Signal::ALARM;
 /// How long ssh may take to exit after its output has ended.
@@ -83,12 +81,9 @@ impl Destination {
     pub(super) fn connect(&self, prompts: Prompts) -> io::Result<Connection> {
         let mut ssh = Command::new("ssh");
         ssh.args(OVERRIDES.iter().flat_map(|option| ["-o", option]));
-        // By default, ssh waits minutes for a host that is off, and hours for one that has fallen silent.
+        // By default, ssh waits minutes for a host that is off.
         if self.setting("connecttimeout").is_none() && prompts == Prompts::Forbidden {
             ssh.args(["-o", "ConnectTimeout=5"]);
-        }
-        if self.setting("serveraliveinterval").is_none() {
-            ssh.args(["-o", "ServerAliveInterval=5"]);
         }
         // Older versions do not know this option.
         if self.setting("stdinnull").is_some() {
@@ -150,7 +145,7 @@ pub(super) struct Connection {
     pub(super) output: BufReader<UnixStream>,
     pub(super) diagnostics: Arc<Diagnostics>,
     /// Receives the status once the standard error has been read too.
-    pub(super) exit: Receiver<ExitStatus>,
+    exit: Receiver<ExitStatus>,
 }
 
 impl Connection {

@@ -113,6 +113,16 @@ impl Job {
         }
     }
 
+    /// Returns whether `--hosts` has started this launcher.
+    pub(super) fn is_on_hosts(&self) -> bool {
+        matches!(&self.cluster, Cluster::Mounted(membership) if membership.ends_cluster)
+    }
+
+    /// Returns whether the job goes on if this launcher's rank ends.
+    pub(super) fn is_dispensable<R: Runtime>(&self) -> bool {
+        R::FOLLOWS_ROSTER && self.is_on_hosts() && self.first_rank() > 0
+    }
+
     /// Returns whether the heap outlives the processes of the ranks.
     pub fn has_lasting_heap(&self) -> bool {
         matches!(&self.cluster, Cluster::Mounted(membership) if membership.heap_file.is_some())

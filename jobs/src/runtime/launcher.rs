@@ -7,6 +7,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use rustix::process::{Signal, getppid, kill_process};
 use scifs_command::{CliError, Process};
 use scifs_control::exit::Exit;
 use scifs_control::tools::SELF_EXE;
@@ -55,7 +56,9 @@ pub fn run<R: Runtime>(
     {
         text::complain(&error.to_string());
     }
-    let code = match launcher.result.map_err(Failure::into_error)? {
+    let is_dispensable = job.is_dispensable::<R>();
+    let describe = |failure: Failure| if is_dispensable { failure.only_cause() } else { failure };
+    let code = match launcher.result.map_err(|failure| describe(failure).into_error())? {
         _ if job.first_rank() != 0 => 0,
         code if launcher.has_seen_ctrl_c && R::is_exit_by_signal(SIGINT) => pass_on_ctrl_c(code)?,
         code => code,
@@ -240,6 +243,16 @@ impl<'a, R: Runtime> Launcher<'a, R> {
                 && self.job.first_rank() == 0
             {
                 self.supervisor.signal(pid, number);
+            }
+            return;
+        }
+        if self.job.is_dispensable::<R>() && matches!(number, SIGHUP | SIGTERM) {
+            // The host may be shutting down. The supervisor ends this process once the program has left.
+            if number == SIGTERM
+                && let Some(supervisor) = getppid()
+            {
+                // This process dies with its parent, so that exists.
+                let _ = kill_process(supervisor, Signal::TERM);
             }
             return;
         }

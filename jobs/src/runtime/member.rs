@@ -78,7 +78,17 @@ pub(super) fn take_part<R: Runtime>(
     let dir = membership.dir.join(format!("{prefix}{}", place.name));
     let state = State { node: node.name(), endpoint: job.endpoints.concat(), heap: None, outcome: None };
     let own = Member { id: job.id, place, launcher: job.launcher.clone(), run: None, state };
-    let mut rank = Participant { membership, dir: &dir, node, events, outcomes, inspector, first: None };
+    let needs_all_ranks = !(R::FOLLOWS_ROSTER && job.is_on_hosts());
+    let mut rank = Participant {
+        membership,
+        dir: &dir,
+        node,
+        events,
+        outcomes,
+        inspector,
+        needs_all_ranks,
+        first: None,
+    };
     match Rendezvous::enter(&dir, own, &mut rank) {
         Ok(rendezvous) => rank.run(runtime, rendezvous),
         Err(NotStarted::Error(error)) => events.fail(error),
@@ -103,6 +113,8 @@ struct Participant<'a> {
     events: &'a Events,
     outcomes: &'a Receiver<Outcome>,
     inspector: &'a dyn Inspector,
+    /// Otherwise, the hub of the job decides what the end of another rank than 0 means.
+    needs_all_ranks: bool,
     /// The launcher of rank 0 that was seen last, unless this is rank 0.
     first: Option<Peer<State>>,
 }
@@ -218,7 +230,9 @@ impl Participant<'_> {
                     place.check_size(self.membership.place.size)?;
                     arrived.insert(place.rank, state.endpoint.clone());
                     self.inspector.add_remote(place.rank, peer.duplicate_file()?);
-                    self.watch(peer);
+                    if self.needs_all_ranks {
+                        self.watch(peer);
+                    }
                 }
             }
             if gathering.is_complete(|rank| arrived.contains_key(&rank)).map_err(JobError::Absent)? {
@@ -244,8 +258,11 @@ impl Participant<'_> {
     fn watch(&self, mut peer: Peer<State>) {
         let events = self.events.clone();
         let local = self.node.clone();
+        // With `--hosts`, rank 0 prints the failure of the job to the same terminal, and has its exit code.
+        let follows_quietly = self.membership.ends_cluster && self.membership.place.rank > 0;
         thread::spawn(move || {
             let outcome = match peer.wait_until_gone() {
+                Ok(()) if follows_quietly => Outcome::Exited(0),
                 Ok(()) => outcome_of(peer.member(), &local),
                 Err(error) => Outcome::Symptom(error.to_string()),
             };

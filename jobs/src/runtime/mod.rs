@@ -42,6 +42,9 @@ pub trait Runtime: Clone + Serialize + DeserializeOwned + Send + 'static {
     const PROCESS: &str;
     /// Further signals that the launcher passes on to rank 0. They do not end the job.
     const PROGRAM_SIGNALS: &[i32] = &[];
+    /// With `--hosts`, the process of rank 0 follows the [roster](scifs_channel::roster), and so does not depend on
+    /// the other ranks.
+    const FOLLOWS_ROSTER: bool = false;
 
     /// Creates the heap unless it exists. The coordinator of rank 0 calls this once all ranks have arrived.
     fn create_heap(&self, mount: &Path, path: &Path) -> Result<(), CliError>;

@@ -20,7 +20,7 @@ use super::survivor::{Survivor, SurvivorFile};
 use crate::children::Suspended;
 use crate::cluster::{Announcement, Change, Config, Input, JobCluster, LostRank, Paths};
 use crate::failure::{Failure, exit_code, signal_code};
-use crate::supervisor::{Event, ReceivedSignal, Role, Supervisor, supervise};
+use crate::supervisor::{Event, ReceivedSignal, Role, Supervisor, on_sigterm, supervise};
 use crate::text::complain;
 use crate::watch::Label;
 use crate::{MOUNT_VARIABLE, children, rank, sys};
@@ -75,6 +75,11 @@ pub(crate) fn supervise_rank(
 ) -> Result<u8, CliError> {
     let mut supervisor = Supervisor::behind_with(launcher, |lost: LostRank| Some(lost.into()))?;
     supervisor.adopt_orphans()?;
+    if task.kind == Kind::OneProgram && config.place.rank > 0 {
+        // The launcher sends no signals to such a rank, so this one comes from its own host.
+        let inputs = supervisor.inputs();
+        on_sigterm(move || inputs.send(Input::SHUTDOWN))?;
+    }
     let mut role = ClusterRank {
         task,
         suspended: None,
@@ -199,6 +204,12 @@ impl ClusterRank<'_> {
                 if self.task.kind == Kind::OneProgram && self.is_remote() {
                     self.supervisor.set_timer(Timer::Dismiss, DISMISSAL_DELAY);
                 }
+            }
+            Change::Evacuated => {
+                self.suspended = None;
+                self.supervisor.kill_commands();
+                self.stage = Stage::Finished(0);
+                self.cluster.hand_over(&self.supervisor);
             }
             Change::Ended => {
                 self.is_cluster_needed = false;

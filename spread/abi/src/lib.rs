@@ -97,6 +97,8 @@ pub struct JobDescriptors {
     pub table: i32,
     /// The pipe that calls them back to rank 0 when the job ends.
     pub pipe: i32,
+    /// The roster of a job with `--hosts`. The pipe is then its bell.
+    pub roster: Option<i32>,
     /// An instance of inotify, unless the user had none left.
     pub watcher: Option<i32>,
     /// The files that show the host's free memory, unless they could not be opened.
@@ -120,6 +122,7 @@ pub struct GroupDescriptors {
 impl JobDescriptors {
     pub fn all(&self) -> Vec<i32> {
         let mut all = vec![self.table, self.pipe];
+        all.extend(self.roster);
         all.extend(self.watcher);
         if let Some(gauge) = &self.gauge {
             all.push(gauge.meminfo);
@@ -138,6 +141,8 @@ pub struct Options {
     pub distribution: Distribution,
     pub prints_profile: bool,
     pub profile_json: Option<PathBuf>,
+    /// The runtime directory of this host's node, in a job with `--hosts`. That of rank 0 has the roster.
+    pub hosts_dir: Option<PathBuf>,
 }
 
 impl Options {

@@ -137,6 +137,7 @@ impl Runtime for Spread {
     const NAME: &str = "spread";
     const PROCESS: &str = "process";
     const PROGRAM_SIGNALS: &[i32] = &[libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM];
+    const FOLLOWS_ROSTER: bool = true;
 
     /// Creates the job's file. Each process that uses other ranks creates the file for its memory beside it.
     fn create_heap(&self, mount: &Path, path: &Path) -> Result<(), CliError> {
@@ -209,6 +210,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         distribution: args.distribute,
         prints_profile: args.profile,
         profile_json: None,
+        hosts_dir: args.site.is_on_hosts().then(scifs_control::sockets::runtime_dir),
     };
     if options.library.to_string_lossy().contains([' ', ':']) {
         return Err(SpreadError::LibraryPath(options.library).into());

@@ -446,10 +446,9 @@ pub(crate) fn has_curfew_arrived() -> bool {
     core().pending.load(SeqCst) & CURFEW_ARRIVED != 0
 }
 
-pub(crate) fn acknowledge_curfew() {
-    if has_curfew_arrived() {
-        core().pending.fetch_and(!CURFEW_ARRIVED, SeqCst);
-    }
+/// Returns whether it had arrived.
+pub(crate) fn acknowledge_curfew() -> bool {
+    has_curfew_arrived() && core().pending.fetch_and(!CURFEW_ARRIVED, SeqCst) != 0
 }
 
 /// Returns whether the calling thread has had a tick since the last call of this.

@@ -22,6 +22,7 @@ use rustix::fs::inotify::{self, CreateFlags};
 use rustix::io::FdFlags;
 use rustix::mm::{self, MapFlags, ProtFlags};
 use rustix::process::{Pid, Signal, kill_process};
+use scifs_channel::roster::{BELL_FILE, Presence, ROSTER_FILE, Roster};
 use scifs_spread_abi::{JobDescriptors, RANKS_MAX, memory_file};
 use scifs_spread_policy::Loads;
 
@@ -112,28 +113,34 @@ struct Job {
     /// The job's file on the cluster.
     path: PathBuf,
     pipe: OwnedFd,
+    roster: Option<Roster>,
     watcher: Option<OwnedFd>,
 }
 
 static JOB: OnceLock<Job> = OnceLock::new();
 
 /// Creates and maps the table in the job's first program.
-pub(crate) fn create(path: &Path) -> JobDescriptors {
+pub(crate) fn create(path: &Path, hosts_dir: Option<&Path>) -> JobDescriptors {
     let file = rustix::fs::memfd_create("scifs-spread-job", MemfdFlags::CLOEXEC).or_fail("create a table");
     rustix::fs::ftruncate(&file, size_of::<Table>() as u64).or_fail("create a table");
     let table = report::keep(&file);
     let watcher = inotify::init(CreateFlags::CLOEXEC).ok().map(|watcher| report::keep(&watcher));
     // One description for both directions never blocks an open, and never causes SIGPIPE.
+    let open = |path: PathBuf| {
+        let file = File::options().read(true).write(true).open(&path);
+        report::keep(&file.or_fail(&format!("open {}", path.display())))
+    };
     let (end, _) = rustix::pipe::pipe().or_fail("create a pipe");
-    let pipe = File::options().read(true).write(true).open(procfs::link_to(end.as_raw_fd()));
-    let pipe = report::keep(&pipe.or_fail("open a pipe"));
+    let pipe = open(hosts_dir.map_or_else(|| procfs::link_to(end.as_raw_fd()), |dir| dir.join(BELL_FILE)));
+    let roster = hosts_dir.map(|dir| open(dir.join(ROSTER_FILE)));
     let descriptors = JobDescriptors {
         table: table.as_raw_fd(),
         pipe: pipe.as_raw_fd(),
+        roster: roster.as_ref().map(AsRawFd::as_raw_fd),
         watcher: watcher.as_ref().map(AsRawFd::as_raw_fd),
         gauge: budget::open_gauge(),
     };
-    adopt(path, table, pipe, watcher);
+    adopt(path, table, pipe, roster, watcher);
     descriptors
 }
 
@@ -145,13 +152,14 @@ pub(crate) fn inherit(path: &Path, descriptors: &JobDescriptors) {
         report::guard(&file);
         file
     };
-    adopt(path, take(descriptors.table), take(descriptors.pipe), descriptors.watcher.map(take));
+    let roster = descriptors.roster.map(take);
+    adopt(path, take(descriptors.table), take(descriptors.pipe), roster, descriptors.watcher.map(take));
     if let Some(gauge) = &descriptors.gauge {
         budget::inherit_gauge(gauge, |number| take(number).into());
     }
 }
 
-fn adopt(path: &Path, file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
+fn adopt(path: &Path, file: OwnedFd, pipe: OwnedFd, roster: Option<OwnedFd>, watcher: Option<OwnedFd>) {
     let protection = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: the mapping replaces no other.
     let table =
@@ -159,7 +167,8 @@ fn adopt(path: &Path, file: OwnedFd, pipe: OwnedFd, watcher: Option<OwnedFd>) {
             .or_fail("map the job's table");
     // SAFETY: the table consists of atomics, and is never unmapped.
     let table = unsafe { &*table.cast() };
-    JOB.get_or_init(|| Job { table, file, path: path.into(), pipe, watcher });
+    let roster = roster.map(|file| Roster(file.into()));
+    JOB.get_or_init(|| Job { table, file, path: path.into(), pipe, roster, watcher });
 }
 
 fn job() -> &'static Job {
@@ -169,6 +178,27 @@ fn job() -> &'static Job {
 /// Returns the pipe of the [curfew](crate::curfew).
 pub(crate) fn pipe() -> &'static OwnedFd {
     &job().pipe
+}
+
+/// Returns the roster, on rank 0 of a job with `--hosts`. Any other job ends when one of its ranks does.
+pub(crate) fn roster() -> Option<&'static Roster> {
+    JOB.get()?.roster.as_ref()
+}
+
+pub(crate) fn presence(rank: usize) -> Presence {
+    roster().map_or(Presence::Present, |roster| roster.presence(rank))
+}
+
+pub(crate) fn is_any_host_silent() -> bool {
+    roster().is_some_and(|roster| roster.presences().contains(&Presence::Silent))
+}
+
+/// Ends a process that has needed a host which is gone. The hub has told the user of that.
+pub(crate) fn die_with_rank(rank: usize) -> ! {
+    if report::has_launcher() {
+        report::fail(format_args!("it was running on rank {rank}, whose host is gone"));
+    }
+    report::die()
 }
 
 /// Returns the job's instance of inotify. A user may have only 128, and so not one for each process. Nobody reads

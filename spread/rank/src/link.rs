@@ -1,21 +1,21 @@
 //! The [channel](scifs_channel) between a process of rank 0 and another rank. Its key is in the job's file,
 //! and its messages are in postcard's format.
 
-use std::borrow::Borrow;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ring::digest::{Context, SHA256};
 use rustix::net::sockopt;
 use rustix::rand::{GetRandomFlags, getrandom};
+use scifs_channel::roster::Presence;
 use scifs_channel::{GREETING_BYTES, Greeted, Protocol, Session};
 use scifs_spread_abi::KEY_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::report;
+use crate::{job, report};
 
 /// A holder of the key runs code on this rank anyway, so a limit would protect nothing.
 const PROTOCOL: Protocol = Protocol { name: "spread", message_bytes_max: usize::MAX };
@@ -24,6 +24,10 @@ const PROTOCOL: Protocol = Protocol { name: "spread", message_bytes_max: usize::
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The process of the other rank may still be starting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Whoever waits for another rank looks at the roster at this interval. A host that is gone closes no connections.
+pub(crate) const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
+/// The roster shows an outage within this time.
+const ROSTER_DELAY: Duration = Duration::from_secs(8);
 
 /// A firewall may forget a connection that is idle while the program has a single thread.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
@@ -77,29 +81,43 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Tries the addresses of a rank in turn, and returns the one that works. The error describes the first.
+    /// Tries the addresses of a rank in turn, and returns the one that works. The error describes the first. This
+    /// waits for the end of an outage.
     pub(crate) fn connect(
+        rank: usize,
         addresses: &[SocketAddr],
         key: &Key,
         route: Route,
     ) -> Result<(Self, SocketAddr), String> {
-        let mut first_error = None;
-        for address in addresses {
-            match Self::connect_to(address, key, route) {
-                Ok(link) => return Ok((link, *address)),
-                Err(error) => first_error = first_error.or(Some(format!("{address}: {error}"))),
+        let mut unexplained_since = Instant::now();
+        loop {
+            let mut errors = Vec::new();
+            for address in addresses {
+                match Self::connect_to(rank, address, key, route) {
+                    Ok(link) => return Ok((link, *address)),
+                    Err(error) => errors.push((address, error)),
+                }
             }
+            let may_be_outage = job::roster().is_some() && errors.iter().any(|(_, error)| is_silence(error));
+            match job::presence(rank) {
+                Presence::Silent if may_be_outage => unexplained_since = Instant::now(),
+                Presence::Present if may_be_outage && unexplained_since.elapsed() < ROSTER_DELAY => {}
+                _ => {
+                    let first = errors.first().map(|(address, error)| format!("{address}: {error}"));
+                    return Err(first.unwrap_or_else(|| "it has no address".into()));
+                }
+            }
+            std::thread::sleep(ROSTER_INTERVAL);
         }
-        Err(first_error.unwrap_or_else(|| "it has no address".into()))
     }
 
-    fn connect_to(address: &SocketAddr, key: &Key, route: Route) -> io::Result<Self> {
+    fn connect_to(rank: usize, address: &SocketAddr, key: &Key, route: Route) -> io::Result<Self> {
         let mut stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
         stream.write_all(&route.0)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let session = PROTOCOL.initiate(&stream, &key.0)?;
-        Self::new(stream, session)
+        Self::new(rank, stream, session)
     }
 
     pub(crate) fn answer(greeted: Greeted, stream: TcpStream) -> io::Result<Self> {
@@ -107,13 +125,14 @@ impl Link {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let session = greeted.answer(&stream)?;
-        Self::new(stream, session)
+        Self::new(0, stream, session)
     }
 
-    fn new(stream: TcpStream, session: Session) -> io::Result<Self> {
+    /// Takes the rank of the other end.
+    fn new(rank: usize, stream: TcpStream, session: Session) -> io::Result<Self> {
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, IDLE_TIME_MAX)?;
-        let (sender, receiver) = session.split(Socket(report::try_keep(&stream)?.into()));
+        let (sender, receiver) = session.split(Socket { stream: report::try_keep(&stream)?.into(), rank });
         Ok(Self { sender: Sender(sender), receiver: Receiver(receiver) })
     }
 
@@ -121,25 +140,51 @@ impl Link {
         self.sender.0.stream()
     }
 
-    /// Lets the other end be silent for any time. The launchers end all ranks if one fails.
+    /// Lets the other end be silent for any time. The launchers end all ranks if one fails, or else the roster says
+    /// when its host is gone.
     pub(crate) fn trust(&self) -> io::Result<()> {
-        self.sender.0.stream().set_read_timeout(None)
+        let stream = self.socket();
+        let interval = job::roster().map(|_| ROSTER_INTERVAL);
+        stream.set_read_timeout(interval)?;
+        stream.set_write_timeout(interval)?;
+        let is_worker = self.sender.0.socket().rank == 0;
+        if is_worker || interval.is_some() {
+            // By default, the kernel gives up after about a quarter of an hour.
+            sockopt::set_tcp_user_timeout(stream, i32::MAX as u32)?;
+        }
+        Ok(())
     }
+}
+
+fn is_silence(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut, WouldBlock};
+    matches!(error.kind(), TimedOut | WouldBlock | HostUnreachable | NetworkUnreachable | NetworkDown)
 }
 
 /// A stream whose descriptor the program cannot close.
 #[derive(Debug)]
-struct Socket(TcpStream);
+struct Socket {
+    stream: TcpStream,
+    /// That of the other end.
+    rank: usize,
+}
 
-impl Borrow<TcpStream> for Socket {
-    fn borrow(&self) -> &TcpStream {
-        &self.0
+impl scifs_channel::Socket for Socket {
+    fn stream(&self) -> &TcpStream {
+        &self.stream
+    }
+
+    fn keep_waiting(&self) -> io::Result<()> {
+        match job::roster() {
+            Some(roster) if roster.presence(self.rank) != Presence::Gone => Ok(()),
+            _ => Err(io::ErrorKind::TimedOut.into()),
+        }
     }
 }
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        report::forget(&self.0);
+        report::forget(&self.stream);
     }
 }
 

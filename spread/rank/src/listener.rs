@@ -14,6 +14,7 @@ use scifs_channel::{GREETING_BYTES, Greeted};
 use scifs_spread_abi::Settings;
 
 use crate::broker::{Broker, Client};
+use crate::cpu::{self, Action};
 use crate::features::Processor;
 use crate::link::{Key, Link, Route};
 use crate::memory::budget;
@@ -58,6 +59,13 @@ pub(crate) fn serve(settings: &Settings) -> ! {
     // Each worker and each source of the store takes a descriptor.
     let limit = process::getrlimit(Resource::Nofile);
     process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).or_fail("raise a limit");
+    if settings.options.hosts_dir.is_some() {
+        // A shutdown signals all processes. The rank's supervisor ends these once the program has left.
+        for signal in [libc::SIGHUP, libc::SIGTERM] {
+            cpu::swap_action(signal, Some(&Action { handler: libc::SIG_IGN, ..Action::default() }))
+                .or_fail("ignore a signal");
+        }
+    }
     // The workers inherit these.
     Processor::of_this_rank();
     budget::open_gauge();
@@ -101,11 +109,12 @@ impl Listener<'_> {
         }
     }
 
-    /// Ends this process in the same way as a worker that has failed, so that the launcher ends the job.
+    /// Ends this process in the same way as a worker that has failed, so that the launcher ends the job. With
+    /// `--hosts`, only the process that has used the worker ends.
     fn check_workers(&mut self) {
         let mut has_ended = false;
         while let Ok(Some((id, status))) = process::wait(WaitOptions::NOHANG) {
-            if status.exit_status() != Some(0) {
+            if status.exit_status() != Some(0) && self.settings.options.hosts_dir.is_none() {
                 let signal = status.terminating_signal().and_then(Signal::from_named_raw);
                 process::kill_process(process::getpid(), signal.unwrap_or(Signal::KILL))
                     .or_fail("end the rank");
@@ -175,6 +184,9 @@ impl Listener<'_> {
         self.strangers.clear();
         self.workers.clear();
         self.broker = None;
+        if self.settings.options.hosts_dir.is_some() {
+            report::forget_launcher();
+        }
         if process::getppid() == Some(parent) {
             // The process of rank 0 may end at any time, and then no longer needs this one.
             let _ = self.work(greeted, stream);

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::sync::{Arc, Mutex};
 
 use rustix::process::{Resource, getrlimit};
+use scifs_channel::roster::Presence;
 use scifs_spread_abi::Distribution;
 use scifs_spread_policy::{Placement, ProcessSample};
 
@@ -257,16 +258,19 @@ impl Process {
             && !curfew::has_begun()
             && !self.is_retired()
             && moves.pins.load(SeqCst) == 0;
-        let size = moves.cpus.len();
+        let ranks: Vec<_> =
+            (0..moves.cpus.len()).filter(|rank| !job::presence(*rank).is_given_up()).collect();
         match moves.distribution {
             Distribution::Remote | Distribution::Random
                 if !can_move || now < lock(&moves.reviewer).held_until =>
             {
                 rank
             }
-            Distribution::Remote if rank == 0 => 1 + std::process::id() as usize % (size - 1),
+            Distribution::Remote if rank == 0 && ranks.len() > 1 => {
+                ranks[1 + std::process::id() as usize % (ranks.len() - 1)]
+            }
             Distribution::Remote => rank,
-            Distribution::Random => RandomState::new().hash_one(now) as usize % size,
+            Distribution::Random => ranks[RandomState::new().hash_one(now) as usize % ranks.len()],
             // The placement of its threads makes the claims.
             _ if is_spread => {
                 // A job whose threads mostly run on several ranks needs its shared memory.
@@ -315,6 +319,11 @@ impl Process {
         reviewer.full_until.retain(|_, time| *time > now);
         for full in reviewer.full_until.keys() {
             cpus[*full] = 0;
+        }
+        for absent in
+            (1..cpus.len()).filter(|other| *other != rank && job::presence(*other) != Presence::Present)
+        {
+            cpus[absent] = 0;
         }
         let decision = reviewer.placement.review(job::table().loads(&cpus), &sample);
         moves.may_spread_threads.store(decision.may_spread_threads && !is_paging, SeqCst);
@@ -393,6 +402,7 @@ impl Process {
         }
         match self.depart(rank, space.lineage) {
             Err(_) if curfew::has_begun() => {}
+            Err(_) if job::presence(rank).is_given_up() => self.moves.hold(),
             Ok(image) => *current = Some(Arc::new(image)),
             Err(error) => {
                 if let DepartError::Room(_) = error {
@@ -405,7 +415,7 @@ impl Process {
     }
 
     fn depart(&self, rank: usize, lineage: Lineage) -> Result<Image, DepartError> {
-        let pass = Pass::take()?;
+        let pass = Pass::take(rank)?;
         pass.subscribe();
         let key = Key::read(&self.settings.job_file).map_err(AttachError::Key)?;
         let shared = memory::shared();

@@ -7,17 +7,20 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use scifs_channel::roster::Presence;
+
 use crate::clocks::Readings;
 use crate::cpu::{self, Call};
+use crate::curfew::Anchor;
 use crate::features::Processor;
-use crate::link::{Key, Link, Receiver, Route, Sender};
+use crate::link::{Key, Link, ROSTER_INTERVAL, Receiver, Route, Sender};
 use crate::wire::{Change, Description, Envelope, Hello, Order, Reply, Welcome};
-use crate::{lock, memory, report};
+use crate::{job, lock, memory, report};
 
 /// The launcher of a rank that has failed knows the cause, and gets this long to end the job with it first.
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
@@ -28,6 +31,8 @@ const QUEUED_BYTES_MAX: usize = 192 << 10;
 pub(crate) enum AttachError {
     #[error("cannot read the job's key: {0}")]
     Key(std::io::Error),
+    #[error("cannot open the job's pipe: {0}")]
+    Pipe(std::io::Error),
     #[error(transparent)]
     File(#[from] memory::FileError),
     #[error(
@@ -108,6 +113,27 @@ pub(crate) struct Peer {
     socket: RawFd,
     outbox: Mutex<Outbox>,
     inbox: Mutex<Inbox>,
+    /// The number of threads that run in a worker with shared memory. It can end without harm while there are none.
+    guests: Mutex<u32>,
+    is_given_up: AtomicBool,
+}
+
+/// A thread in a worker with shared memory.
+pub(crate) struct Guest<'a> {
+    pub(crate) peer: &'a Peer,
+    anchor: Option<&'a Anchor>,
+}
+
+impl Drop for Guest<'_> {
+    fn drop(&mut self) {
+        let mut guests = lock(&self.peer.guests);
+        *guests -= 1;
+        if *guests == 0
+            && let Some(anchor) = self.anchor
+        {
+            anchor.release(self.peer.rank);
+        }
+    }
 }
 
 impl Peer {
@@ -118,7 +144,7 @@ impl Peer {
         key: &Key,
         hello: &Hello,
     ) -> Result<Self, AttachError> {
-        let (mut link, address) = Link::connect(addresses, key, Route::NEW_WORKER)
+        let (mut link, address) = Link::connect(rank, addresses, key, Route::NEW_WORKER)
             .map_err(|problem| AttachError::Connect { rank, problem })?;
         let welcome =
             link.trust().and_then(|()| link.sender.send(hello)).and_then(|()| link.receiver.receive());
@@ -133,7 +159,7 @@ impl Peer {
 
     /// Connects to a worker that this one has forked.
     pub(crate) fn connect_to_child(&self, key: &Key, route: Route) -> Option<Self> {
-        let (link, _) = Link::connect(&[self.host.address], key, route).ok()?;
+        let (link, _) = Link::connect(self.rank, &[self.host.address], key, route).ok()?;
         link.trust().ok()?;
         Some(Self::new(self.rank, self.host, link))
     }
@@ -148,7 +174,35 @@ impl Peer {
             sleepers: BTreeMap::new(),
             is_closed: false,
         };
-        Self { rank, host, socket, outbox: Mutex::new(outbox), inbox: Mutex::new(inbox) }
+        Self {
+            rank,
+            host,
+            socket,
+            outbox: Mutex::new(outbox),
+            inbox: Mutex::new(inbox),
+            guests: Mutex::new(0),
+            is_given_up: false.into(),
+        }
+    }
+
+    /// Lets a thread run in this worker, unless that or its host has been given up.
+    pub(crate) fn admit<'a>(&'a self, anchor: Option<&'a Anchor>) -> Option<Guest<'a>> {
+        let mut guests = lock(&self.guests);
+        if self.is_given_up() || (*guests == 0 && anchor.is_some_and(|anchor| !anchor.hold(self.rank))) {
+            return None;
+        }
+        *guests += 1;
+        Some(Guest { peer: self, anchor })
+    }
+
+    /// Returns whether the threads in this worker must return, for good.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_given_up.load(SeqCst)
+    }
+
+    /// Returns whether that is new.
+    pub(crate) fn give_up(&self) -> bool {
+        !self.is_given_up.swap(true, SeqCst)
     }
 
     pub(crate) fn socket(&self) -> RawFd {
@@ -177,7 +231,7 @@ impl Peer {
         Ticket(ticket)
     }
 
-    /// Returns `None` if this process has closed the link.
+    /// Returns `None` if this process has closed the link, or has survived its loss.
     pub(crate) fn take_reply(&self, ticket: Ticket) -> Option<Reply> {
         self.wait(&ticket, None);
         lock(&self.inbox).replies.remove(&ticket.0)
@@ -228,10 +282,14 @@ impl Peer {
         let is_readable = match should_stop {
             Some(should_stop) if !receiver.has_buffered_data() => {
                 let mut polled = libc::pollfd { fd: self.socket, events: libc::POLLIN, revents: 0 };
-                let poll = Call::new(libc::SYS_poll, &[&raw mut polled as usize, 1, usize::MAX]);
-                // poll(2) also fails if the program has lowered its limit on descriptors to zero.
-                let result = cpu::sleep(should_stop, || poll.make_interruptibly());
-                !matches!(result, Err(rustix::io::Errno::INTR | cpu::RESTART))
+                let timeout = job::roster().map_or(usize::MAX, |_| ROSTER_INTERVAL.as_millis() as usize);
+                let poll = Call::new(libc::SYS_poll, &[&raw mut polled as usize, 1, timeout]);
+                match cpu::sleep(should_stop, || poll.make_interruptibly()) {
+                    Ok(0) => job::presence(self.rank) == Presence::Gone,
+                    Err(rustix::io::Errno::INTR | cpu::RESTART) => false,
+                    // poll(2) also fails if the program has lowered its limit on descriptors to zero.
+                    Ok(_) | Err(_) => true,
+                }
             }
             _ => true,
         };
@@ -243,16 +301,34 @@ impl Peer {
                 wake(inbox.sleepers.remove(&ticket));
             }
             Some(Err(error)) if !inbox.is_closed => {
-                std::thread::sleep(FAILURE_DELAY);
-                let (pid, rank) = (std::process::id(), self.rank);
-                report::fail(format!(
-                    "process {pid} is killed, because its connection to rank {rank} has ended ({error}); that rank \
-                     may have failed, or the job is over"
-                ));
+                self.survive_loss(&error);
+                inbox.is_closed = true;
             }
             _ => {}
         }
         inbox.receiver = Some(receiver);
+    }
+
+    /// Follows the end of the link. Returns only if the worker has had nothing of this process.
+    fn survive_loss(&self, error: &std::io::Error) {
+        let guests = lock(&self.guests);
+        let has_private_memory = self.host.node.is_none();
+        if job::roster().is_some() && !has_private_memory && *guests == 0 {
+            self.give_up();
+            return;
+        }
+        let rank = self.rank;
+        if job::presence(rank) != Presence::Gone {
+            std::thread::sleep(FAILURE_DELAY);
+        }
+        if job::presence(rank) == Presence::Gone {
+            job::die_with_rank(rank);
+        }
+        report::fail(format!(
+            "process {} is killed, because its connection to rank {rank} has ended ({error}); that rank may have \
+             failed, or the job is over",
+            std::process::id()
+        ));
     }
 
     /// Ends the worker.

@@ -1,25 +1,30 @@
 //! The workers that map a process's shared memory, one on each other rank.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
+use scifs_channel::roster::{Presence, Roster};
 use scifs_spread_abi::Settings;
 
+use crate::curfew::Anchor;
 use crate::futex::Wake;
 use crate::link::{Key, Link, Route};
-use crate::peer::{AttachError, Peer};
+use crate::peer::{AttachError, Guest, Peer};
 use crate::space::Space;
 use crate::wire::{Hello, Order, Reply};
-use crate::{clocks, cpu, lock, memory};
+use crate::{clocks, cpu, job, lock, memory, report};
 
 /// Programs that call clock(3) in a loop must not ask all ranks each time.
 const CPU_TIME_AGE_MAX: i64 = clocks::SECOND / 50;
 
 #[derive(Debug)]
 pub(crate) struct Peers {
-    /// The first is rank 1.
-    peers: Vec<Peer>,
+    /// With `--hosts`, some ranks may be missing.
+    peers: BTreeMap<usize, Peer>,
+    /// Only such a job has one.
+    anchor: Option<Anchor>,
     /// The number of threads that are on other ranks.
     away: AtomicU32,
     /// No thread may leave any more.
@@ -50,38 +55,77 @@ impl Peers {
         let key = Key::read(&settings.job_file).map_err(AttachError::Key)?;
         let mut attempts = Vec::new();
         for (rank, addresses) in settings.endpoints.iter().cloned().enumerate().skip(1) {
-            let hello = Hello::Attach { name: crate::process_name(settings), suffix: suffix.into(), bytes };
-            attempts.push(cpu::spawn_helper(move || Peer::attach(rank, &addresses, &key, &hello)));
+            if !job::presence(rank).is_given_up() {
+                let hello = Hello::Attach { name: crate::process_name(settings), suffix: suffix.into(), bytes };
+                let attempt = cpu::spawn_helper(move || Peer::attach(rank, &addresses, &key, &hello));
+                attempts.push((rank, attempt));
+            }
         }
-        let results: Vec<_> =
-            attempts.into_iter().map(|it| it.join().expect("a panic ends the process")).collect();
-        let peers: Vec<Peer> = results.into_iter().collect::<Result<_, _>>()?;
-        for peer in &peers {
+        let results: Vec<_> = attempts
+            .into_iter()
+            .map(|(rank, it)| (rank, it.join().expect("a panic ends the process")))
+            .collect();
+        let mut peers = BTreeMap::new();
+        for (rank, result) in results {
+            match result {
+                Ok(peer) => drop(peers.insert(rank, peer)),
+                Err(_) if job::presence(rank).is_given_up() => {}
+                Err(error) if job::roster().is_some_and(Roster::are_hosts_dispensable) => {
+                    report::warn(&format!("a process runs without one of the hosts: {error}"));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        for peer in peers.values() {
             if peer.host.node == Some(own_node)
-                || peers.iter().filter(|other| other.host.node == peer.host.node).count() > 1
+                || peers.values().filter(|other| other.host.node == peer.host.node).count() > 1
             {
                 peer.tell(Order::ShareNode);
             }
         }
-        Ok(Self { peers, away: 0.into(), is_closing: false.into(), cpu_nanos: Mutex::default() })
+        let anchor = job::roster().map(|_| Anchor::new()).transpose().map_err(AttachError::Pipe)?;
+        Ok(Self { peers, anchor, away: 0.into(), is_closing: false.into(), cpu_nanos: Mutex::default() })
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Peer> {
-        self.peers.iter()
+        self.peers.values()
     }
 
-    pub(crate) fn rank(&self, rank: usize) -> &Peer {
-        &self.peers[rank - 1]
+    pub(crate) fn rank(&self, rank: usize) -> Option<&Peer> {
+        self.peers.get(&rank)
     }
 
-    pub(crate) fn ask(&self, ranks: impl IntoIterator<Item = usize>, order: &Order) -> Vec<Reply> {
-        let peers = ranks.into_iter().map(|rank| self.rank(rank));
+    /// Lets a thread run on a rank, unless its host is leaving or gone.
+    pub(crate) fn admit(&self, rank: usize) -> Option<Guest<'_>> {
+        self.rank(rank)?.admit(self.anchor.as_ref())
+    }
+
+    /// Gives up the workers on hosts that are leaving or gone. Returns whether there are new ones.
+    pub(crate) fn follow_roster(&self) -> bool {
+        let mut has_changed = false;
+        for peer in self.iter().filter(|peer| job::presence(peer.rank).is_given_up()) {
+            has_changed |= peer.give_up();
+        }
+        has_changed
+    }
+
+    /// Returns the replies by rank. Workers that are gone give none.
+    pub(crate) fn ask_each(
+        &self,
+        ranks: impl IntoIterator<Item = usize>,
+        order: &Order,
+    ) -> Vec<(usize, Reply)> {
+        let peers = ranks.into_iter().filter_map(|rank| self.rank(rank));
         let tickets: Vec<_> = peers.map(|peer| (peer, peer.ask(order.clone()))).collect();
-        tickets.into_iter().filter_map(|(peer, ticket)| peer.take_reply(ticket)).collect()
+        tickets.into_iter().filter_map(|(peer, ticket)| Some((peer.rank, peer.take_reply(ticket)?))).collect()
+    }
+
+    fn ask(&self, ranks: impl IntoIterator<Item = usize>, order: &Order) -> Vec<Reply> {
+        self.ask_each(ranks, order).into_iter().map(|(_, reply)| reply).collect()
     }
 
     pub(crate) fn ask_all(&self, order: &Order) -> Vec<Reply> {
-        self.ask(1..=self.peers.len(), order)
+        self.ask(self.peers.keys().copied(), order)
     }
 
     /// Wakes sleepers on some ranks, and returns their number.
@@ -147,7 +191,7 @@ impl Peers {
         self.is_closing.store(true, SeqCst);
         interrupt();
         cpu::wait_while(&self.away, |away| away > 0);
-        for peer in &self.peers {
+        for peer in self.iter() {
             peer.close();
         }
     }
@@ -155,9 +199,10 @@ impl Peers {
 
 /// Makes all ranks refuse further connections.
 pub(crate) fn retire(settings: &Settings, key: &Key) {
-    for addresses in settings.endpoints.iter().skip(1) {
+    let ranks = settings.endpoints.iter().enumerate().skip(1);
+    for (rank, addresses) in ranks.filter(|(rank, _)| job::presence(*rank) != Presence::Gone) {
         // A rank that cannot be reached has retired already, or is of no use to the program either.
-        if let Ok((mut link, _)) = Link::connect(addresses, key, Route::NEW_WORKER) {
+        if let Ok((mut link, _)) = Link::connect(rank, addresses, key, Route::NEW_WORKER) {
             let _ = link.sender.send(&Hello::Retire).and_then(|()| link.receiver.receive::<Reply>());
         }
     }

@@ -16,6 +16,7 @@ use crate::clocks::{self, SECOND, seconds};
 use crate::cpu::Core;
 use crate::memory::Stage;
 use crate::moves::Moves;
+use crate::peer::Peer;
 use crate::peers::Peers;
 use crate::profile::Profiler;
 use crate::report::{self, OrFail};
@@ -30,6 +31,8 @@ const RANDOM_INTERVAL: Duration = Duration::from_millis(2);
 /// A region whose calls take this long is a phase of its own. Shorter ones usually alternate on the same
 /// data, and so are best placed together.
 const LONG_CALL_NANOS: u64 = SECOND as u64 / 10;
+/// To the policy, a rank whose host is leaving or gone looks too busy for any thread.
+const LOAD_OF_ABSENT_RANK: f64 = 1e9;
 /// This names a file that gets the policy's input, one line of JSON for each interval.
 const TRACE_VARIABLE: &str = "SCIFS_SPREAD_TRACE";
 
@@ -213,6 +216,9 @@ impl Seats {
 pub(crate) fn watch(placer: &Mutex<Placer>, seats: &Seats, peers: &Peers, moves: &Moves) {
     while !peers.is_closing() {
         seats.await_interval(peers);
+        if peers.follow_roster() {
+            seats.interrupt_all();
+        }
         lock(placer).review(seats, peers, moves);
     }
     set_spread(false);
@@ -277,7 +283,13 @@ impl Placer {
     }
 
     fn review(&mut self, seats: &Seats, peers: &Peers, process: &Moves) {
-        let interval = Interval { other_loads: process.other_loads(), ..self.measure(seats, peers) };
+        let mut other_loads = process.other_loads();
+        for (rank, load) in other_loads.iter_mut().enumerate().skip(1) {
+            if peers.rank(rank).is_none_or(Peer::is_given_up) {
+                *load = LOAD_OF_ABSENT_RANK;
+            }
+        }
+        let interval = Interval { other_loads, ..self.measure(seats, peers) };
         if let Some(trace) = &mut self.trace {
             trace
                 .write_all(format!("{}\n", serde_json::json!(interval)).as_bytes())
@@ -330,18 +342,18 @@ impl Placer {
         if !self.policy.may_spread() {
             self.peak_pages.retain(|rank, _| ranks.contains(rank));
         }
-        for (rank, reply) in ranks.iter().zip(peers.ask(ranks.iter().copied(), &Order::Measure)) {
+        for (rank, reply) in peers.ask_each(ranks.iter().copied(), &Order::Measure) {
             let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };
-            let peak = self.peak_pages.entry(*rank).or_insert(measurement.resident_pages);
+            let peak = self.peak_pages.entry(rank).or_insert(measurement.resident_pages);
             new_pages += measurement.resident_pages.saturating_sub(*peak);
             *peak = measurement.resident_pages.max(*peak);
             faults +=
-                measurement.faults.saturating_sub(self.faults.insert(*rank, measurement.faults).unwrap_or(0));
+                measurement.faults.saturating_sub(self.faults.insert(rank, measurement.faults).unwrap_or(0));
             accesses.extend(measurement.accesses);
             for (thread, usage) in measurement.usages {
                 self.remote_work += usage.work;
                 if thread == ENDED && usage.active > 0 {
-                    ended_rank = *rank;
+                    ended_rank = rank;
                 }
                 usages.entry(thread).or_default().add(usage);
             }

@@ -90,14 +90,17 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         job::publish_outlets();
         let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
         memory::shared().attach(file);
-        for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
-            *addresses = vec![peer.host.address];
+        for peer in attached.iter() {
+            settings.endpoints[peer.rank] = vec![peer.host.address];
         }
         let cpus =
             [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.host.cpus)).collect();
         if let Some(descriptors) = descriptors {
             let stderr = report::stderr_identity();
             settings.cluster = Some(Cluster { cpus, memory_bytes, started, descriptors, stderr });
+        }
+        if let Some(roster) = job::roster() {
+            roster.declare_hosts_dispensable().or_fail("write the roster");
         }
         peers = Some(attached);
     }
@@ -119,7 +122,7 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
 }
 
 fn create_job(settings: &Settings) -> JobDescriptors {
-    let descriptors = job::create(&settings.job_file);
+    let descriptors = job::create(&settings.job_file, settings.options.hosts_dir.as_deref());
     let file = File::open(&settings.job_file).or_fail("open the job's file");
     let share = scifs_client::gateway::configured_memory(file.as_fd()).or_fail("query the node's memory");
     budget::set_share(share.unwrap_or(0));

@@ -150,6 +150,15 @@ pub(crate) fn open(pipe: Option<RawFd>) {
     std::panic::set_hook(Box::new(|panic| fail(format!("internal error: {panic}").replace('\n', " "))));
 }
 
+pub(crate) fn has_launcher() -> bool {
+    LAUNCHER.number() != NO_PIPE
+}
+
+/// Lets a forked worker print the reason of its failure itself, because its rank does not end with it.
+pub(crate) fn forget_launcher() {
+    LAUNCHER.0.store(NO_PIPE, SeqCst);
+}
+
 /// Keeps the present standard error for messages. A child process does that only once it has threads, because
 /// a daemon that closes its own must not keep the caller's pipe open.
 pub(crate) fn keep_console() {
@@ -209,7 +218,7 @@ pub(crate) fn warn(message: &str) {
 pub(crate) fn fail(reason: impl Display) -> ! {
     // This allocates nothing, because the thread may have crashed inside malloc. A long reason is cut off.
     let mut line = Cursor::new([0; REASON_BYTES_MAX]);
-    let (outlet, prefix) = if LAUNCHER.number() == NO_PIPE { (&CONSOLE, PREFIX) } else { (&LAUNCHER, "") };
+    let (outlet, prefix) = if has_launcher() { (&LAUNCHER, "") } else { (&CONSOLE, PREFIX) };
     let _ = writeln!(line, "{prefix}{reason}");
     outlet.write(&String::from_utf8_lossy(&line.get_ref()[..line.position() as usize]));
     die()

@@ -65,6 +65,10 @@ pub(super) fn watched_jobs(runner: &Runner) -> Result<(), Error> {
     over_ssh(runner, "tests/hosts/test_watch.py")
 }
 
+pub(super) fn outages_of_hosts(runner: &Runner) -> Result<(), Error> {
+    over_ssh(runner, "tests/hosts/test_outages.py")
+}
+
 pub(super) fn memory_of_hosts(runner: &Runner) -> Result<(), Error> {
     over_ssh(runner, "tests/hosts/test_memory.py")
 }

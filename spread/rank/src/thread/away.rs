@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use iced_x86::{FlowControl, Instruction, InstructionInfoFactory};
 use rustix::io::{Errno, Result};
+use scifs_channel::roster::Presence;
 use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::IntoBytes;
 
@@ -68,6 +69,16 @@ impl Thread {
                 self.step(signal).unwrap_or(Reason::NeedsHome)
             }
             reason => reason,
+        }
+    }
+
+    /// Calls the process home if its host is leaving, and ends it if that is gone.
+    pub(super) fn follow_roster(&self) {
+        let Some(rank) = image::if_away(|image| image.peer.rank) else { return };
+        match job::presence(rank) {
+            Presence::Gone => job::die_with_rank(rank),
+            Presence::Leaving => self.process.moves.is_called_home.store(true, SeqCst),
+            Presence::Present | Presence::Silent => {}
         }
     }
 

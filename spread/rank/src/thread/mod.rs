@@ -27,7 +27,7 @@ use crate::report::{self, OrFail};
 use crate::runners::Runner;
 use crate::signals::{self, Delivery, Signals};
 use crate::wire::{Arrival, Order, Reason, Reply};
-use crate::{clocks, job, lock, procfs};
+use crate::{clocks, curfew, job, lock, procfs};
 
 /// A fault this far above the stack pointer may be an overflow. Fortran puts whole arrays on the stack.
 const FRAME_BYTES_MAX: usize = 256 << 20;
@@ -138,7 +138,9 @@ impl Thread {
             while let Some(signal) = self.signals.next() {
                 self.deliver(signal);
             }
-            cpu::acknowledge_curfew();
+            if curfew::take_ring() {
+                self.follow_roster();
+            }
             if self.seat.is_some() {
                 paging::review();
                 if self.reconsider_place().is_err() {
@@ -218,18 +220,23 @@ impl Thread {
         let before = std::mem::replace(&mut self.place, rank);
         if before != rank
             && before != 0
-            && let Some(peers) = self.peers()
+            && let Some(peer) = self.peers().and_then(|peers| peers.rank(before))
         {
-            peers.rank(before).tell(Order::Dismiss { thread: self.id() });
+            peer.tell(Order::Dismiss { thread: self.id() });
         }
     }
 
     /// Returns `None` if the thread cannot leave now.
     fn run_remotely(&mut self, peers: &Peers, has_to_move: impl Fn() -> bool) -> Option<Reason> {
         let _absence = peers.begin_absence(&self.process.space)?;
+        let Some(guest) = peers.admit(self.place) else {
+            // The rank's host is leaving or gone.
+            self.seat.as_ref()?.confine();
+            return None;
+        };
         times::warn_of_cpu_limit();
-        let arrival =
-            self.visit(peers.rank(self.place), Foresight::default(), &has_to_move, &|| peers.is_closing())?;
+        let is_urgent = || peers.is_closing() || guest.peer.is_given_up();
+        let arrival = self.visit(guest.peer, Foresight::default(), &has_to_move, &is_urgent)?;
         Some(arrival.reason)
     }
 
@@ -255,7 +262,7 @@ impl Thread {
             foresight,
         });
 
-        let is_urgent = || cpu::caught().next().is_some() || is_urgent();
+        let is_urgent = || cpu::caught().next().is_some() || cpu::has_curfew_arrived() || is_urgent();
         if !peer.await_reply(&ticket, &|| is_urgent() || has_to_move()) {
             peer.tell(Order::Recall { thread, is_urgent: is_urgent() });
             if !peer.await_reply(&ticket, &is_urgent) {

@@ -277,7 +277,7 @@ impl Image {
         // Only this process has the descriptors with which its copies are verified.
         self.drop_copies_in(&mut map, &(0..usize::MAX));
         let map = Map { regions: map.regions.clone(), absent: map.absent.clone(), ..Map::default() };
-        let pass = Pass::take().ok()?;
+        let pass = Pass::take(self.peer.rank).ok()?;
         let route = Route::random()?;
         if let Reply::Refusal(_) = self.peer.request(Order::Fork(route)) {
             return None;

@@ -306,6 +306,9 @@ impl Store {
 
     /// Prepares for another attempt after a node could not be used. It may have left, or may be about to.
     fn note_failure(&mut self, error: &dyn std::fmt::Display) {
+        if job::is_any_host_silent() {
+            self.failing_since = Some(Instant::now());
+        }
         match self.failing_since {
             None => self.failing_since = Some(Instant::now()),
             Some(time) if time.elapsed() > REACH_PATIENCE || curfew::has_begun() => fail_lost(format_args!(

@@ -2,6 +2,8 @@
 //!
 //! Rank 0 connects to it like any other rank.
 
+mod absences;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -10,7 +12,8 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use super::channel::Channel;
+use super::attendance::Attendance;
+use super::channel::{Channel, Silence};
 use super::door::Door;
 use super::error::ClusterError;
 use super::invitation::{Invitation, Published};
@@ -49,23 +52,24 @@ impl Hub {
         // The last address is loopback, unless the user has chosen an interface.
         let own_address = invitation.addresses[invitation.addresses.len() - 1];
         let channel = Channel::connect(own_address, &invitation.key).map_err(ClusterError::Listen)?;
-        let roster = Roster {
+        let state = State {
             config: config.clone(),
             id: format!("{:016x}", u64::from_ne_bytes(random()?)),
             secret: Key::random()?,
             invitation,
             sender: sender.clone(),
             seats: BTreeMap::new(),
+            attendance: None,
             phase: Phase::Gathering {
                 gathering: Gathering::new(&config.place),
                 _door: door,
                 published: None,
             },
         };
-        Ok((Self { thread: thread::spawn(move || roster.run(&inputs)), inputs: sender }, channel))
+        Ok((Self { thread: thread::spawn(move || state.run(&inputs)), inputs: sender }, channel))
     }
 
-    /// Excludes a rank from the job.
+    /// Fails the job if a rank that has not arrived yet never will.
     pub(super) fn lose(&self, rank: u32) {
         // Sending fails only after the hub has ended.
         let _ = self.inputs.send(Input::Excluded(rank));
@@ -101,7 +105,10 @@ fn listen(config: &Config) -> Result<(TcpListener, Vec<SocketAddr>), ClusterErro
 enum Input {
     Arrived(Channel, Arrival),
     Report(u32, Report),
-    Lost(u32),
+    /// The connection to a rank has ended, with this error.
+    Lost(u32, io::ErrorKind),
+    Silence(u32, Silence),
+    Evacuated(u32, io::Result<()>),
     Excluded(u32),
     CannotAccept(io::Error),
 }
@@ -130,7 +137,11 @@ struct Seat {
     arrival: Arrival,
     /// The lowest rank of the same host. It is known once all ranks have arrived.
     node_rank: u32,
+    /// The address of its node, once that has mounted.
+    node_address: Option<String>,
     is_finished: bool,
+    /// The job has failed or goes on without it, and no longer listens to it.
+    is_dismissed: bool,
 }
 
 impl Seat {
@@ -139,17 +150,19 @@ impl Seat {
     }
 }
 
-struct Roster {
+struct State {
     config: Config,
     id: String,
     secret: Key,
     invitation: Invitation,
     sender: Sender<Input>,
     seats: BTreeMap<u32, Seat>,
+    /// A job with `--hosts` has this once its nodes have mounted.
+    attendance: Option<Attendance>,
     phase: Phase,
 }
 
-impl Roster {
+impl State {
     fn run(mut self, inputs: &Receiver<Input>) {
         loop {
             let input = match &self.phase {
@@ -161,25 +174,18 @@ impl Roster {
             };
             match input {
                 Some(Input::Arrived(channel, arrival)) => self.on_arrival(channel, arrival),
-                Some(Input::Report(rank, Report::Mounted { address })) => self.on_mounted(rank, &address),
-                Some(Input::Report(_, Report::Failed(failure))) => self.abort(failure),
-                Some(Input::Report(rank, Report::Finished)) => self.finish(rank),
-                Some(Input::Report(_, Report::Arrived(_))) => {}
-                Some(Input::Report(_, Report::Announce(news))) => self.tell_all(&Instruction::Announce(news)),
-                Some(Input::Excluded(rank)) => match self.seats.get(&rank) {
-                    // The channel's thread still delivers the reports that have arrived, and then the loss.
-                    Some(seat) => seat.channel.close(),
-                    None => self.abort(Failure::from(ClusterError::EndedEarly(rank))),
-                },
-                Some(Input::Lost(rank)) => {
-                    // Even a rank that has finished may have had a node.
-                    let host = self.seats[&rank].arrival.host.name.clone();
-                    self.abort(Failure::from(ClusterError::RankLost { rank, host }));
-                    self.finish(rank);
+                Some(Input::Report(rank, report)) => self.on_report(rank, report),
+                // A rank that has arrived notices the end of its helper, and reports that itself.
+                Some(Input::Excluded(rank)) if self.seats.contains_key(&rank) => {}
+                Some(Input::Excluded(rank)) => self.abort(Failure::from(ClusterError::EndedEarly(rank))),
+                Some(Input::Lost(rank, cause)) => {
+                    self.on_disconnection(rank, cause);
                     if rank == 0 {
                         break;
                     }
                 }
+                Some(Input::Silence(rank, silence)) => self.on_silence(rank, silence),
+                Some(Input::Evacuated(rank, result)) => self.on_evacuated(rank, result),
                 Some(Input::CannotAccept(error)) => self.abort(Failure::from(ClusterError::Listen(error))),
                 None => self.on_timeout(),
             }
@@ -187,8 +193,23 @@ impl Roster {
         self.tell_all(&Instruction::End);
     }
 
+    fn on_report(&mut self, rank: u32, report: Report) {
+        match report {
+            Report::NodeExited => self.remove_node_of(rank),
+            _ if self.seats[&rank].is_dismissed => {}
+            Report::Mounted { address } => self.on_mounted(rank, &address),
+            Report::Failed(failure) if self.can_do_without(rank) => self.go_on_without(rank, &failure),
+            Report::Failed(failure) => self.abort(failure),
+            Report::Leaving { is_forced } => self.on_leaving(rank, is_forced),
+            Report::Left => self.on_left(rank),
+            Report::Finished => self.finish(rank),
+            Report::Arrived(_) => {}
+            Report::Announce(news) => self.tell_all(&Instruction::Announce(news)),
+        }
+    }
+
     fn tell_all(&self, instruction: &Instruction) {
-        for seat in self.seats.values() {
+        for seat in self.seats.values().filter(|seat| !seat.is_dismissed) {
             seat.channel.send(instruction);
         }
     }
@@ -211,15 +232,27 @@ impl Roster {
                 return channel.send(&Instruction::End);
             }
         }
-        self.seats
-            .insert(rank, Seat { channel: channel.clone(), arrival, node_rank: rank, is_finished: false });
+        let seat = Seat {
+            channel: channel.clone(),
+            arrival,
+            node_rank: rank,
+            node_address: None,
+            is_finished: false,
+            is_dismissed: false,
+        };
+        self.seats.insert(rank, seat);
+        // Sending fails only after the hub has ended.
+        let inputs = self.sender.clone();
+        channel
+            .keep_watch(self.config.silence_limit(), move |it| drop(inputs.send(Input::Silence(rank, it))));
         let inputs = self.sender.clone();
         thread::spawn(move || {
-            // Sending fails only after the hub has ended.
-            while let Ok(report) = channel.receive() {
-                let _ = inputs.send(Input::Report(rank, report));
+            loop {
+                match channel.receive() {
+                    Ok(report) => drop(inputs.send(Input::Report(rank, report))),
+                    Err(error) => return drop(inputs.send(Input::Lost(rank, error.kind()))),
+                }
             }
-            let _ = inputs.send(Input::Lost(rank));
         });
         self.gather();
     }
@@ -279,9 +312,13 @@ impl Roster {
     }
 
     fn on_mounted(&mut self, rank: u32, address: &str) {
+        self.seat_mut(rank).node_address = Some(address.into());
         let Phase::Mounting { pending, .. } = &mut self.phase else { return };
         pending.retain(|other| *other != rank);
         if pending.is_empty() {
+            if let Err(error) = self.open_roster() {
+                return self.abort(Failure::from(error));
+            }
             self.phase = Phase::Running;
             for seat in self.seats.values() {
                 seat.channel.send(&Instruction::Run { id: self.id.clone(), node_rank: seat.node_rank });
@@ -293,13 +330,15 @@ impl Roster {
         }
     }
 
+    fn seat_mut(&mut self, rank: u32) -> &mut Seat {
+        self.seats.get_mut(&rank).expect("the rank has arrived")
+    }
+
     fn finish(&mut self, rank: u32) {
-        if let Some(seat) = self.seats.get_mut(&rank) {
-            seat.is_finished = true;
-        }
+        self.seat_mut(rank).is_finished = true;
         if matches!(self.phase, Phase::Running) && self.seats.values().all(|seat| seat.is_finished) {
             self.phase = Phase::Muting;
-            for seat in self.seats.values_mut() {
+            for seat in self.seats.values_mut().filter(|seat| !seat.is_dismissed) {
                 seat.is_finished = false;
                 seat.channel.send(&Instruction::Mute);
             }
