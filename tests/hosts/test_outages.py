@@ -161,9 +161,9 @@ def test_a_lost_host_costs_only_what_was_there(hosts, start, loss):
         there.expect("the job failed")
     assert any("rank 2" in line for line in there.finish(FAILED))
     assert "right" in elsewhere.finish()
-    lines = [line for line in processes.finish() if "is silent" not in line]
-    assert lines[-3].startswith("scifs: the job goes on without h2, and what ran there is killed"), lines
-    assert lines[:-3] + lines[-2:] == [
+    lines = processes.finish()
+    assert sum("goes on without h2, and what ran there is killed" in line for line in lines) == 1, lines
+    assert [line for line in lines if not line.startswith("scifs")] == [
         "computing on h1: ends there",
         "computing on h2: status 9",
         "right",

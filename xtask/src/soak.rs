@@ -31,7 +31,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
 
 /// Installs the packages that the test needs, builds the JVM adapter and prepares the test's command.
 pub(crate) fn command() -> Result<Command, Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Soak])?;
+    setup::ensure(&[Capability::Fuse, Capability::Hosts, Capability::Soak])?;
     java::build_adapter()?;
     let mut command = Command::new(paths::debug().join("soak"));
     java::export_agent(&mut command);

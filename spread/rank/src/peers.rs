@@ -56,7 +56,8 @@ impl Peers {
         let mut attempts = Vec::new();
         for (rank, addresses) in settings.endpoints.iter().cloned().enumerate().skip(1) {
             if !job::presence(rank).is_given_up() {
-                let hello = Hello::Attach { name: crate::process_name(settings), suffix: suffix.into(), bytes };
+                let hello =
+                    Hello::Attach { name: crate::process_name(settings), suffix: suffix.into(), bytes };
                 let attempt = cpu::spawn_helper(move || Peer::attach(rank, &addresses, &key, &hello));
                 attempts.push((rank, attempt));
             }

@@ -97,7 +97,7 @@ fn start_cluster(options: &Options) -> Result<Cluster> {
 }
 
 struct Soak {
-    workloads: [Workload; 5],
+    workloads: [Workload; 6],
     cluster: Cluster,
     abort: Abort,
     progress: ProgressBar,

@@ -28,8 +28,8 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn all() -> [Self; 5] {
-        ["java", "openmp", "threads", "postgres", "files"].map(|name| Self {
+    pub(super) fn all() -> [Self; 6] {
+        ["java", "openmp", "threads", "postgres", "files", "outages"].map(|name| Self {
             name,
             rounds_passed: 0,
             round: None,

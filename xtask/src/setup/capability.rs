@@ -128,7 +128,7 @@ impl Capability {
                 &[PYTHON, Need(PythonModule("lmdb"), "python3-lmdb"), Need(Postgres, "postgresql")]
             }
             Self::Soak => {
-                &[CC, LIBC, UNSHARE, XZ, ZSTD, Need(Program("git"), "git"), Need(Postgres, "postgresql")]
+                &[CC, LIBC, UNSHARE, XZ, ZSTD, Need(Program("git"), "git"), Need(Program("pkill"), "procps"), Need(Postgres, "postgresql")]
             }
             Self::Java => &[JDK, Need(Program("mvn"), "maven")],
             // This program is the server too, and unlike redis-server its package starts no service.
