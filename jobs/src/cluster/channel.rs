@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::net::sockopt;
 use scifs_channel::{GREETING_BYTES, Protocol, Receiver, Sender, Session};
+use scios_machine::tcp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -137,7 +138,7 @@ impl Channel {
     /// This counts its own heartbeats instead of reading a clock, so a time in which this host was frozen does not
     /// count against the other.
     pub(super) fn keep_watch(&self, limit: Duration, report: impl Fn(Silence) + Send + 'static) {
-        self.set_kernel_timeout(2 * limit);
+        tcp::outlast_outages(self.socket(), 2 * limit);
         let channel = self.clone();
         thread::spawn(move || {
             let mut missed_before = 0;
@@ -160,12 +161,8 @@ impl Channel {
         });
     }
 
-    /// Has the kernel end the connection once data or probes have not been acknowledged for so long, or the other
-    /// end has not read for so long. Zero restores the default, under which it may never read.
-    pub(crate) fn set_kernel_timeout(&self, timeout: Duration) {
-        let milliseconds = timeout.as_millis().min(i32::MAX as u128) as u32;
-        // It cannot fail for a TCP socket.
-        let _ = sockopt::set_tcp_user_timeout(&*self.0.stream, milliseconds);
+    pub(crate) fn socket(&self) -> &TcpStream {
+        &self.0.stream
     }
 
     pub(crate) fn close(&self) {

@@ -12,7 +12,7 @@ use crate::memory::with_any_size;
 const DEFAULT_OPTION: &str = "failure_timeout_ms=600000";
 /// A node needs this long after an outage to connect again and to renew its lease.
 const RECONNECTION_TIME: Duration = Duration::from_secs(6);
-/// TCP doubles its pauses between retransmissions up to this. A pause is thus no longer than the outage.
+/// Older kernels let TCP double its pauses between retransmissions up to this. A pause is thus no longer than the outage.
 const RETRANSMISSION_PAUSE_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

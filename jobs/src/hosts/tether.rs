@@ -10,11 +10,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
+use scios_machine::tcp;
 
 use super::output::Diagnostics;
 use super::protocol::Request;
@@ -87,7 +88,7 @@ impl Tether {
         let tied =
             Channel::connect_within(SocketAddr::new(address, port), &key, timeout).and_then(|channel| {
                 channel.send(&());
-                channel.set_kernel_timeout(patience.limit());
+                tcp::outlast_outages(channel.socket(), patience.limit());
                 Self::follow(channel)
             });
         tied.map_err(|error| format!("cannot connect to its port {port}: {error}; check the network"))
@@ -142,24 +143,26 @@ fn distribute(channel: &Channel, mut stdout: UnixStream, mut stderr: UnixStream)
 /// The helper's end. While it exists, this process's standard output and error lead to the launcher.
 pub(super) struct HelperEnd {
     channel: Channel,
-    forwarders: [JoinHandle<()>; 2],
+    /// Nothing is sent through these. They close when all output has been sent, and when the launcher is gone.
+    drained: Receiver<()>,
+    cut: Receiver<()>,
 }
 
 impl HelperEnd {
     /// Also returns the input from the launcher, which ends if that is killed.
     pub(super) fn new(channel: Channel) -> io::Result<(Self, PipeReader)> {
         // The hub judges whether a host is lost. The launcher may be stopped, or wait for its reader, for any time.
-        channel.set_kernel_timeout(Duration::MAX);
+        tcp::outlast_outages(channel.socket(), Duration::MAX);
         let (input, mut stdin) = io::pipe()?;
         let (output, stdout) = io::pipe()?;
         let (errors, stderr) = io::pipe()?;
         dup2_stdout(stdout)?;
         dup2_stderr(stderr)?;
         let is_broken = Arc::new(AtomicBool::new(false));
-        let forwarders = [
-            forward(output, &channel, Kind::Output, Arc::clone(&is_broken)),
-            forward(errors, &channel, Kind::Errors, Arc::default()),
-        ];
+        let (draining, drained) = bounded(0);
+        forward(output, &channel, Kind::Output, Arc::clone(&is_broken), draining.clone());
+        forward(errors, &channel, Kind::Errors, Arc::default(), draining);
+        let (tied, cut) = bounded(0);
         thread::spawn({
             let channel = channel.clone();
             move || {
@@ -170,21 +173,23 @@ impl HelperEnd {
                         _ => drop(stdin.write_all(&data)),
                     }
                 }
+                drop(tied);
             }
         });
-        Ok((Self { channel, forwarders }, input))
+        Ok((Self { channel, drained, cut }, input))
     }
 
     /// Sends the rest of the output, and then the exit code.
     pub(super) fn finish(self, code: u8) -> io::Result<()> {
         // Nothing else would end this process if the launcher's host is gone.
-        self.channel.set_kernel_timeout(Duration::ZERO);
+        tcp::restore_defaults(self.channel.socket());
         let nowhere = File::options().write(true).open("/dev/null")?;
         dup2_stdout(&nowhere)?;
         dup2_stderr(&nowhere)?;
-        for forwarder in self.forwarders {
-            // A panic cannot be reported any more.
-            let _ = forwarder.join();
+        select! {
+            recv(self.drained) -> _ => {}
+            // A frozen process may still have the pipes.
+            recv(self.cut) -> _ => {}
         }
         send(&self.channel, Kind::Exit, &[code])
     }
@@ -196,7 +201,8 @@ fn forward(
     channel: &Channel,
     kind: Kind,
     is_broken: Arc<AtomicBool>,
-) -> JoinHandle<()> {
+    draining: Sender<()>,
+) {
     let channel = channel.clone();
     thread::spawn(move || {
         let mut piece = vec![0; PIECE_BYTES];
@@ -205,8 +211,8 @@ fn forward(
                 Ok(bytes @ 1..)
                     if !is_broken.load(SeqCst) && send(&channel, kind, &piece[..bytes]).is_ok() => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                _ => return,
+                _ => return drop(draining),
             }
         }
-    })
+    });
 }

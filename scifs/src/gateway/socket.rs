@@ -24,7 +24,7 @@ impl Socket {
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
         sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
+        scios_machine::tcp::outlast_outages(&stream, KEEPALIVE_INTERVAL * (1 + KEEPALIVE_PROBES));
         Ok(Self { stream, spin, backoff: SpinBackoff::default() })
     }
 

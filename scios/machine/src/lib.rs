@@ -3,6 +3,8 @@
 //! The machine is one *scope*, and so is each control group with a limit that the process is in. All that the
 //! kernel cannot drop counts as used, whichever process has it. Swap does not count as memory.
 
+pub mod tcp;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -149,8 +149,7 @@ impl Link {
         stream.set_write_timeout(interval)?;
         let is_worker = self.sender.0.socket().rank == 0;
         if is_worker || interval.is_some() {
-            // By default, the kernel gives up after about a quarter of an hour.
-            sockopt::set_tcp_user_timeout(stream, i32::MAX as u32)?;
+            scios_machine::tcp::outlast_outages(stream, Duration::MAX);
         }
         Ok(())
     }

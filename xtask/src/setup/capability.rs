@@ -127,9 +127,16 @@ impl Capability {
             Self::Databases => {
                 &[PYTHON, Need(PythonModule("lmdb"), "python3-lmdb"), Need(Postgres, "postgresql")]
             }
-            Self::Soak => {
-                &[CC, LIBC, UNSHARE, XZ, ZSTD, Need(Program("git"), "git"), Need(Program("pkill"), "procps"), Need(Postgres, "postgresql")]
-            }
+            Self::Soak => &[
+                CC,
+                LIBC,
+                UNSHARE,
+                XZ,
+                ZSTD,
+                Need(Program("git"), "git"),
+                Need(Program("pkill"), "procps"),
+                Need(Postgres, "postgresql"),
+            ],
             Self::Java => &[JDK, Need(Program("mvn"), "maven")],
             // This program is the server too, and unlike redis-server its package starts no service.
             Self::Redis => &[Need(Program("redis-check-rdb"), "redis-tools")],

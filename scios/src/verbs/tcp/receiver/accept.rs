@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use scios_machine::tcp;
 
 use super::connections::{Connection, Phase};
 use super::{LISTENER, Receiver};
@@ -106,6 +107,11 @@ impl Receiver {
     ) -> Result<u64, Errno> {
         // Fails only on a broken socket, which the next I/O detects.
         let _ = rustix::net::sockopt::set_tcp_nodelay(&socket, true);
+        let liveness_timeout = Duration::from_millis(self.shared.liveness_timeout_ms);
+        // With a short timeout, a new connection replaces this one before TCP's pauses have grown long.
+        if liveness_timeout > Duration::from_millis(HANDSHAKE_TIMEOUT_MS) {
+            tcp::outlast_outages(&socket, liveness_timeout.max(tcp::DEFAULT_PATIENCE));
+        }
         let socket = Arc::new(socket);
         let now = Nanos::monotonic();
         let deadline = now + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);

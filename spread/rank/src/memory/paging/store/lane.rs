@@ -10,6 +10,7 @@ use rustix::io::{Errno, Result};
 use rustix::net::{self, SendAncillaryBuffer, SendFlags, sockopt};
 use scifs_client::gateway::Ticket;
 use scifs_gateway::{MAGIC, Opening, Reply, Request, Signer};
+use scios_machine::tcp;
 use zerocopy::{FromZeros, IntoBytes};
 
 use super::Transfer;
@@ -40,6 +41,7 @@ impl Lane {
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, IDLE_TIME_MAX)?;
+        tcp::outlast_outages(&stream, tcp::DEFAULT_PATIENCE);
         stream.write_all(Opening { magic: MAGIC, ticket: ticket.id.into() }.as_bytes())?;
         stream.set_nonblocking(true)?;
         Ok(Self {
