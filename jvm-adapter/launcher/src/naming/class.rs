@@ -53,7 +53,7 @@ impl Class {
             }
             ["java", "SYMBOL", ..] => (Role::Symbol, "JDK constant"),
             ["java", "RECIPE", ..] => (Role::Instance, "method handle"),
-            ["java", "STUB", ..] => (Role::Instance, "JVM-internal object"),
+            ["java", "STUB" | "VOUCHER", ..] => (Role::Instance, "JVM-internal object"),
             ["java", "MEMORY", ..] => (Role::RawMemory, ""),
             ["java", "CHANGE_LOG", ..] => (Role::ChangeLog, ""),
             _ => (Role::Foreign, of.name.as_str()),

@@ -12,8 +12,10 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.channels.Pipe;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.CountDownLatch;
@@ -21,6 +23,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicIntegerArray;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Stream;
 import programs.Suite.Action;
 import programs.Suite.Source;
 
@@ -283,5 +286,75 @@ public final class StoreCases {
           }
         });
     print(wrong, Arrays.stream(cache).allMatch(value -> value.number() >= STORES / 10 - 64));
+  }
+
+  private static final class TableHolder {
+    static Object[] common;
+
+    Object[] table;
+    int version;
+  }
+
+  private static Object[] longTable(String label) {
+    Object[] table = new Object[2000];
+    table[0] = label;
+    return table;
+  }
+
+  private static Object labelOf(Object[] table) {
+    return table == null ? null : table[0];
+  }
+
+  /** A JVM gives a long array in a field no address until another JVM loads it. */
+  public static void theLastStoreWinsOverALongArrayThatNobodyHasRead() {
+    TableHolder holder = new TableHolder();
+    Runnable[] overwrites = {
+      () -> holder.table = longTable("long"),
+      () -> holder.table = new Object[] {"short"},
+      () -> holder.table = null,
+      System::gc
+    };
+    for (Runnable overwrite : overwrites) {
+      remotely(() -> holder.table = longTable("remote"));
+      remotely(overwrite::run);
+      print(labelOf(holder.table));
+
+      remotely(() -> holder.table = longTable("remote"));
+      overwrite.run();
+      // The other JVM publishes the object again, which must not bring its array back.
+      remotely(() -> holder.version++);
+      print(labelOf(holder.table), compute(() -> labelOf(holder.table)));
+    }
+  }
+
+  public static void aLongArrayThatNobodyHasReadKeepsItsIdentity() throws Exception {
+    VarHandle field =
+        MethodHandles.lookup().findVarHandle(TableHolder.class, "table", Object[].class);
+    TableHolder holder = new TableHolder();
+    remotely(() -> holder.table = TableHolder.common = longTable("both"));
+    print(holder.table == TableHolder.common, labelOf(holder.table));
+
+    Object[] own = longTable("own");
+    holder.table = own;
+    remotely(() -> holder.version++);
+    print(field.compareAndSet(holder, own, longTable("swapped by its JVM")));
+    print(compute(() -> labelOf(holder.table)));
+
+    remotely(() -> holder.table = longTable("remote"));
+    print(labelOf((Object[]) field.getAndSet(holder, longTable("swapped by another JVM"))));
+    print(compute(() -> labelOf(holder.table)));
+  }
+
+  /** A JVM keeps only a limited number of arrays without an address. */
+  public static void manyLongArraysThatNobodyHasReadArrive() {
+    List<ArrayList<Integer>> lists = Stream.generate(ArrayList<Integer>::new).limit(100).toList();
+    remotely(() -> lists.forEach(ArrayList::size));
+    remotely(() -> {
+      for (int i = 0; i < lists.size(); i++) {
+        lists.get(i).ensureCapacity(2000);
+        lists.get(i).add(i);
+      }
+    });
+    print(lists.stream().mapToInt(list -> list.get(0)).sum());
   }
 }

@@ -218,6 +218,19 @@ public final class HeapUse {
     print(map.size());
   }
 
+  /** Each table of a shared list is published, and the last ones are larger than the heap. */
+  public static void growingListOfOneThread() {
+    ArrayList<String> list = new ArrayList<>();
+    for (int capacity = 4096; capacity <= 4 * MIB; capacity *= 2) {
+      int wanted = capacity;
+      Suite.remotely(() -> {
+        list.ensureCapacity(wanted);
+        list.add("entry");
+      });
+    }
+    print(list.size());
+  }
+
   /**
    * Both threads overwrite 32 MiB of arrays, some under their monitors, and drop them. The arrays
    * that reuse the memory must be zero for both.

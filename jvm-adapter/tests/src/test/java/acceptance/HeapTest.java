@@ -100,6 +100,11 @@ class HeapTest {
   }
 
   @Test
+  void theUnreadTablesOfACollectionTakeNoRoomInTheSharedHeap() throws Exception {
+    compareInTinyHeap(Jdk.oldest(), Job.program(HeapUse.class, "growingListOfOneThread"));
+  }
+
+  @Test
   void aLargeArrayStaysInTheJvmOfTheWorkerThatHasCreatedIt() throws Exception {
     List<String> program = Job.program(HeapUse.class, "largeBuffersOfWorkers");
     compareInTinyHeap(Jdk.oldest(), List.of("-Xmx2g", program));

@@ -6,13 +6,14 @@ import jdk.internal.vm.annotation.ForceInline;
 
 /**
  * The word in an object's header that says what a thread must see once it has synchronized on the
- * object. It has one of three forms:
+ * object. It has one of four forms:
  *
  * <ul>
  *   <li>A position in the log of changes, which is not negative: everything before that.
  *   <li>A <em>promise</em>: everything that a rank will have published in a certain epoch.
  *   <li>A <em>handle</em>: the object has no state in the heap yet, and a rank must be asked for
  *       it.
+ *   <li>A <em>voucher</em>: the object only stands for an array, for which a rank must be asked.
  * </ul>
  *
  * <p>A thread that wants to replace a promise can <em>reserve</em> it. That only keeps others from
@@ -23,6 +24,7 @@ public final class Stamps {
   private static final int RANK_MASK = 0x3fff;
   private static final long RESERVED = 1L << 62;
   private static final long EPOCH_MASK = (1L << RANK_SHIFT) - 1;
+  private static final long VOUCHER_EPOCH = EPOCH_MASK - 1;
 
   private Stamps() {}
 
@@ -60,6 +62,14 @@ public final class Stamps {
 
   public static boolean isHandle(long stamp) {
     return stamp < 0 && epochOf(stamp) == EPOCH_MASK;
+  }
+
+  public static long voucher(int rank) {
+    return promise(rank, VOUCHER_EPOCH);
+  }
+
+  public static boolean isVoucher(long stamp) {
+    return stamp < 0 && epochOf(stamp) == VOUCHER_EPOCH;
   }
 
   @ForceInline

@@ -105,6 +105,10 @@ public final class Collector implements Runnable {
     Publication.attempt();
     Publication.settle();
     Coherence.catchUp();
+    synchronized (Heap.LOCK) {
+      // A deferral keeps its holder alive. The publications above may have added some.
+      Deferrals.giveUpAll();
+    }
     if (Native.isCollectionUrgent()) {
       SoftReferences.expire();
     }

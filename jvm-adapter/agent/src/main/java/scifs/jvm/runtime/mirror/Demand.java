@@ -72,6 +72,10 @@ final class Demand {
     return wantsAll;
   }
 
+  static boolean isLong(Object object) {
+    return object instanceof Object[] array && array.length >= LONG_ARRAY_ELEMENTS_MIN;
+  }
+
   /** The holder is null for an object that is shared for its own sake. */
   @DontInline
   static Edge edgeTo(Object object, Object holder, Field field) {
@@ -88,7 +92,7 @@ final class Demand {
     } else if (field == null) {
       source = Shape.of(holder.getClass());
     }
-    boolean isLong = object instanceof Object[] array && array.length >= LONG_ARRAY_ELEMENTS_MIN;
+    boolean isLong = isLong(object);
     Map<Shape, Map<Object, Edge>> byTarget = isLong ? EDGES_TO_LONG_ARRAYS : EDGES;
     Map<Object, Edge> bySource = byTarget.get(target);
     if (bySource == null) {

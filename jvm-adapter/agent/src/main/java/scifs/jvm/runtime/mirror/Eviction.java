@@ -59,6 +59,7 @@ final class Eviction {
   static void evictAll() {
     synchronized (Heap.LOCK) {
       Workspaces.giveUpAll();
+      Deferrals.giveUpAll();
     }
     evict(address -> true);
   }

@@ -47,6 +47,9 @@ public final class Materializer {
   /** A smaller array does not repay a request for its pages. */
   private static final long PREFETCH_BYTES_MIN = 32 << 10;
 
+  /** The result of loading a field that had a voucher; see {@link Deferrals}. */
+  private static final Object RETRY = new Object();
+
   private Materializer() {}
 
   /** Loads the static fields of a class from their mirror, which stands for them from then on. */
@@ -77,6 +80,14 @@ public final class Materializer {
 
   @DontInline
   private static Object loadSlowly(long slot) {
+    Object mirror;
+    do {
+      mirror = attemptLoad(slot);
+    } while (mirror == RETRY);
+    return mirror;
+  }
+
+  private static Object attemptLoad(long slot) {
     long address = U.getLongVolatile(null, slot);
     if (address != 0) {
       FreshPages.fetchAround(address);
@@ -84,6 +95,7 @@ public final class Materializer {
       U.getIntVolatile(null, address);
     }
     Pressure.relieve();
+    long stamp;
     synchronized (Heap.LOCK) {
       // Only an address that is read under the lock is certain to survive a collection.
       address = U.getLongVolatile(null, slot);
@@ -98,7 +110,14 @@ public final class Materializer {
       if (type != null && type.isSimple && isAtHand(address, type)) {
         return install(address, type, create(address, type));
       }
-      Roots.pin(address);
+      stamp = Stamps.at(address);
+      if (!Stamps.isVoucher(stamp)) {
+        Roots.pin(address);
+      }
+    }
+    if (Stamps.isVoucher(stamp)) {
+      Requests.askForName(Stamps.rankOf(stamp), slot);
+      return RETRY;
     }
     return materializePinned(address);
   }

@@ -73,6 +73,10 @@ final class Publisher implements Runnable {
       } else if (kind == Kind.COUNT_LATECOMERS) {
         int count = Latecomers.count(page, operand, wordAt(message, Requests.WORDS));
         Parker.setResult(page, Requests.resultOf(number, count));
+      } else if (kind == Kind.NAME) {
+        // Sharing the array at once saves the other JVM a second request.
+        long address = Deferrals.nameRequested(operand);
+        serve(address == 0 ? Kind.PUBLISH : Kind.SHARE, address);
       } else {
         serve(kind, operand);
       }

@@ -300,7 +300,10 @@ final class Replicas {
     if (isUnchanged(value, U.getLong(Twins.of(slot)))) {
       return;
     }
-    long target = Naming.name(value, block.mirror, field, null);
+    long target =
+        field == null
+            ? Naming.name(value, block.mirror, null, null)
+            : Deferrals.refer(value, block, field);
     if (Peers.isLasting() && value != null && Addresses.phaseOf(value) != Phase.SHARED) {
       // Such a heap must never lead to a handle, so the block waits until the object is shared.
       Changes.markDirty(block.mirror, block.address, block.number);
@@ -314,6 +317,9 @@ final class Replicas {
   static boolean isUnchanged(Object value, long twin) {
     if (value == null) {
       return twin == 0 || twin == Twins.UNRESOLVED;
+    }
+    if (Deferrals.isOwnVoucher(twin)) {
+      return Demand.isLong(value);
     }
     // The mirror of an address may have another address, if the two objects are equivalent.
     return twin > Twins.OVERWRITTEN
@@ -429,7 +435,8 @@ final class Replicas {
       Object mirror, long localOffset, long slot, LongPredicate isChosen) {
     Object value = U.getReference(StaticFields.baseOf(mirror), localOffset);
     long twin = U.getLong(Twins.of(slot));
-    if (value != null && isUnchanged(value, twin) && isChosen.test(twin)) {
+    boolean isInHeap = value != null && isUnchanged(value, twin) && !Deferrals.isOwnVoucher(twin);
+    if (isInHeap && isChosen.test(twin)) {
       unresolve(mirror, localOffset, slot, value);
     }
   }

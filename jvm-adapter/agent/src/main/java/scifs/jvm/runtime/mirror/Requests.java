@@ -38,6 +38,8 @@ final class Requests {
     CLAIM,
     /** Publish an array that may be withheld. */
     RETRIEVE,
+    /** Replace the voucher in the field at the operand, and share the array that it stands for. */
+    NAME,
     STOP
   }
 
@@ -147,10 +149,25 @@ final class Requests {
 
   /** Returns once a rank has published an array that it may have withheld. */
   static void askForWorkspace(int rank, long array) {
+    askUntilAnswered(rank, Kind.RETRIEVE, array);
+  }
+
+  /** Returns once a rank has replaced the voucher that it has left in a field. */
+  static void askForName(int rank, long slot) {
+    ThreadContext.ownActivity().fetches++;
+    Progress progress = ThreadContext.beginStall();
+    try {
+      askUntilAnswered(rank, Kind.NAME, slot);
+    } finally {
+      progress.endStall();
+    }
+  }
+
+  private static void askUntilAnswered(int rank, Kind kind, long operand) {
     long number = NUMBERS.incrementAndGet();
     while (true) {
       // If the other JVM has exited, the job is ending, and this thread waits for that.
-      send(rank, Kind.RETRIEVE, array, number);
+      send(rank, kind, operand, number);
       long verdict = awaitVerdict(number);
       if (verdict == number) {
         return;

@@ -104,6 +104,10 @@ public final class Allocator {
     return allocate(0, DATA, HeapType.ofRecipe(), 0);
   }
 
+  public static long voucher() {
+    return allocate(0, DATA, HeapType.ofBytes(Kind.VOUCHER), 0);
+  }
+
   /** Allocates a string or a stub with these contents. */
   public static long bytes(Kind kind, byte[] bytes, int group) {
     long address = allocate(group, DATA, HeapType.ofBytes(kind), bytes.length);

@@ -38,6 +38,8 @@ public final class HeapType {
     SYMBOL,
     /** The description of an object that only one JVM can use. */
     STUB,
+    /** Stands for an array that has no address yet. Its stamp names the JVM that has the array. */
+    VOUCHER,
     /** Raw memory. It counts as immutable only so that its pages are strictly coherent. */
     MEMORY,
     /** The heap's one log of changes, which is like raw memory. */
