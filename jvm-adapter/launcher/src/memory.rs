@@ -23,7 +23,10 @@ const MIB: u64 = 1 << 20;
 const RANK_OVERHEAD_BYTES: u64 = 176 * MIB;
 /// The collector's tables take up the heap's size divided by this.
 const COLLECTOR_DIVISOR: u64 = 16;
-const HEAP_BYTES_MIN: u64 = 32 * MIB;
+/// The twins of shared objects are outside the heap. The adapter's class `Pressure` frees the unused ones when
+/// they exceed the heap's size divided by this.
+const TWIN_DIVISOR: u64 = 3;
+const HEAP_BYTES_MIN: u64 = 24 * MIB;
 /// A node keeps at least its rank's memory divided by this.
 const NODE_DIVISOR: u64 = 8;
 /// HotSpot's default heap is the machine's memory divided by this, as far as compressed pointers reach.
@@ -109,9 +112,8 @@ impl HeapRequest {
             Reading { limit_bytes, free_bytes: limit_bytes, is_cgroup: machine.cgroup_bytes.is_some() };
         let share =
             (limit_bytes.saturating_sub(empty.reserve_bytes()) / ranks).saturating_sub(RANK_OVERHEAD_BYTES);
-        let heap_beside =
-            |node_bytes| share.saturating_sub(node_bytes) / (COLLECTOR_DIVISOR + 1) * COLLECTOR_DIVISOR;
-        let heap_bytes_max = heap_beside((share / NODE_DIVISOR).max(BUDGET_BYTES_MIN)) / MIB * MIB;
+        let heap_beside = |node_bytes| share.saturating_sub(node_bytes) / footprint_bytes(MIB) * MIB;
+        let heap_bytes_max = heap_beside((share / NODE_DIVISOR).max(BUDGET_BYTES_MIN));
         if heap_bytes_max < HEAP_BYTES_MIN {
             return Err(describe_shortage(machine, ranks));
         }
@@ -121,7 +123,7 @@ impl HeapRequest {
         // HotSpot raises its default to the initial size.
         let default = default.max(self.initial_bytes(limit_bytes).min(limit_bytes).next_multiple_of(MIB));
         let heap_bytes = self.maximum_bytes(limit_bytes).unwrap_or(default).min(heap_bytes_max);
-        Ok(Division { heap_bytes, node_bytes: share - heap_bytes - heap_bytes / COLLECTOR_DIVISOR })
+        Ok(Division { heap_bytes, node_bytes: share - footprint_bytes(heap_bytes) })
     }
 
     /// Adapts the `arguments` that this request was read from to a machine with so many ranks.
@@ -174,6 +176,11 @@ impl HeapSize {
     }
 }
 
+/// Returns the size of a heap together with the memory that grows with it.
+fn footprint_bytes(heap_bytes: u64) -> u64 {
+    heap_bytes + heap_bytes.div_ceil(COLLECTOR_DIVISOR) + heap_bytes.div_ceil(TWIN_DIVISOR)
+}
+
 fn describe_limit(machine: MachineMemory, ranks: u64) -> String {
     let owner = if machine.cgroup_bytes.is_some() { "the control group allows" } else { "the machine has" };
     let users =
@@ -183,7 +190,9 @@ fn describe_limit(machine: MachineMemory, ranks: u64) -> String {
 
 fn describe_shortage(machine: MachineMemory, ranks: u64) -> String {
     // The last term covers the reserve and the rounding.
-    let needed = ranks * (RANK_OVERHEAD_BYTES + HEAP_BYTES_MIN + BUDGET_BYTES_MIN + 32 * MIB);
+    let needed = ranks
+        * (RANK_OVERHEAD_BYTES + footprint_bytes(HEAP_BYTES_MIN) + BUDGET_BYTES_MIN + 32 * MIB)
+            .next_multiple_of(MIB);
     let remedy = if ranks == 1 { "use another machine" } else { "lower --nodes" };
     format!("{}; provide {}, or {remedy}", describe_limit(machine, ranks), bytes(needed))
 }
@@ -257,7 +266,8 @@ mod tests {
                 let rank_bytes = limit_bytes / u64::from(ranks);
                 match request("", line).divide(machine, ranks) {
                     Ok(Division { heap_bytes, node_bytes }) => {
-                        assert!(heap_bytes + node_bytes + RANK_OVERHEAD_BYTES < rank_bytes);
+                        let twin_bytes = heap_bytes / TWIN_DIVISOR;
+                        assert!(heap_bytes + twin_bytes + node_bytes + RANK_OVERHEAD_BYTES < rank_bytes);
                         assert!(node_bytes >= BUDGET_BYTES_MIN, "{limit_bytes} {line}");
                     }
                     Err(message) => assert!(rank_bytes < 256 * MIB, "{message}"),

@@ -11,6 +11,7 @@ public final class Job {
 
   private static final Turns TURNS = new Turns();
   private static final double[] SUMS = new double[10_000];
+  private static final List<long[]> PARTS = new ArrayList<>();
   private static long total;
 
   /** Lets two threads alternate. */
@@ -47,6 +48,7 @@ public final class Job {
         thread.start();
         thread.join();
       }
+      case "outgrow" -> System.out.println(outgrow(Integer.parseInt(args[1])) + " wrong");
       default -> throw new IllegalArgumentException(args[0]);
     }
   }
@@ -101,6 +103,22 @@ public final class Job {
       arrays.clear();
       System.out.println("out of memory");
     }
+  }
+
+  /** Stores arrays that are too small to be paged, and counts the elements that come back wrong. */
+  private static long outgrow(int mebibytes) {
+    for (int number = 0; number < 4 * mebibytes; number++) {
+      long[] part = new long[1 << 15];
+      Arrays.fill(part, number);
+      PARTS.add(part);
+    }
+    long wrong = 0;
+    for (int number = 0; number < PARTS.size(); number++) {
+      for (long value : PARTS.get(number)) {
+        wrong += value == number ? 0 : 1;
+      }
+    }
+    return wrong;
   }
 
   private static String readLine() throws IOException {

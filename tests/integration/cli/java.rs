@@ -12,7 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process_group};
-use scifs_harness::{ChildGuard, Sandbox, assert_success, signal, wait_for};
+use scifs_harness::{
+    ChildGuard, Daemon, MemoryGroup, NODE_OPTIONS, Sandbox, TIMEOUT, assert_success, run_within, signal,
+    wait_for,
+};
 use serde_json::{Value, json};
 
 const FAILED: i32 = 32;
@@ -503,6 +506,25 @@ fn the_default_heap_fills_up_before_the_cluster_does() {
     fixture.spawn("scifs java --nodes 2 -o memory=64M Job fill").expect_exit(0, "out of memory\n");
     fixture.spawn("scifs java --nodes 2 -o memory=64M --heap 1G Job fill").expect_error(FAILED, "memory");
     fixture.assert_clean(&["tmp", "run"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_jvm_whose_xmx_exceeds_its_host_stores_more_than_the_host_without_being_killed() {
+    let fixture = Fixture::new("java-small-host");
+    let group = MemoryGroup::new(512 << 20);
+    // This is about what the launcher would leave to a node that it starts itself.
+    let options = format!("{NODE_OPTIONS},memory=40M");
+    let mut node = Daemon::mount(&fixture.0, "small", &options, &group.wrapper()).unwrap();
+    node.wait_until_ready().unwrap();
+    let _large = fixture.0.node("large", &format!("{NODE_OPTIONS},memory=1G,join={}", node.address));
+    // The whole heap is resident from the start, which is the worst case. HotSpot would choose the serial
+    // collector for such a host, and that keeps dead mirrors and their twins for longest.
+    let heap = "-Xms2g -Xmx2g -XX:+AlwaysPreTouch -XX:+UseSerialGC";
+    let line = format!("scifs java --mount small {heap} Job outgrow 600");
+    let output = run_within(&mut group.confine(&fixture.command(&line)), 5 * TIMEOUT);
+    assert_eq!(group.oom_kills(), 0, "{output:?}");
+    assert_eq!(output.unwrap().trim_end(), "0 wrong");
 }
 
 #[test]

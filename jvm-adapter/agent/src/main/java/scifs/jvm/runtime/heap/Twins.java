@@ -25,7 +25,16 @@ public final class Twins {
   private static final long USERS =
       Native.reserve(((Heap.bytes() >>> Heap.PAGE_SHIFT) + 1) * Integer.BYTES);
 
+  /** The size of the pages that have users. */
+  private static long usedBytes;
+
   private Twins() {}
+
+  /** Returns the memory that the twins take up. May be called without the heap's lock. */
+  @ForceInline
+  public static long usedBytes() {
+    return usedBytes;
+  }
 
   /** Returns the address of the twin of a slot. */
   @ForceInline
@@ -45,7 +54,11 @@ public final class Twins {
   /** Starts to use the twins of an object. Requires the heap's lock. */
   public static void retain(long address, long bytes) {
     for (long page = address & -Heap.PAGE_BYTES; page < address + bytes; page += Heap.PAGE_BYTES) {
-      U.putInt(usersOf(page), U.getInt(usersOf(page)) + 1);
+      int users = U.getInt(usersOf(page));
+      U.putInt(usersOf(page), users + 1);
+      if (users == 0) {
+        usedBytes += Heap.PAGE_BYTES;
+      }
     }
   }
 
@@ -56,6 +69,7 @@ public final class Twins {
       U.putInt(usersOf(page), users);
       if (users == 0) {
         Native.discard(of(page), Heap.PAGE_BYTES);
+        usedBytes -= Heap.PAGE_BYTES;
       }
     }
   }

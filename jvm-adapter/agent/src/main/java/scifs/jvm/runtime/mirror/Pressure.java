@@ -8,6 +8,7 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.heap.Twins;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -16,6 +17,10 @@ import scifs.jvm.runtime.object.Jdk;
  * <p>If the mirrors take up too much of it, they are evicted. If the JVM's heap stays nearly full,
  * the JVM starts to <em>spill</em>: it shares everything that the shared heap reaches, so that this
  * can be evicted too.
+ *
+ * <p>The twins of an evicted mirror are outside the JVM's heap, and stay until the JVM has
+ * collected the mirror. Its collector does not know about them, so too many twins cause a
+ * collection.
  */
 public final class Pressure {
   private static final long MAX_BYTES = Runtime.getRuntime().maxMemory();
@@ -44,6 +49,12 @@ public final class Pressure {
   /** The most references that a spilling JVM loads at once, however large its heap is. */
   private static final int LOADED_MAX = 4096;
 
+  /** The launcher leaves this much of the machine's memory for twins, in its {@code memory.rs}. */
+  private static final long TWIN_BYTES_MAX = MAX_BYTES / 3;
+
+  /** Twins that threads still use must not cause one collection after another. */
+  private static final long TWIN_GROWTH_BYTES_MIN = MAX_BYTES / 8;
+
   /** The JVM sets this static field to the current time in each of its collections. */
   private static final long CLOCK = Jdk.offset(SoftReference.class, "clock");
 
@@ -62,6 +73,8 @@ public final class Pressure {
 
   /** The length of the latest large table. A race on it only changes when the JVM spills. */
   private static int tableLength;
+
+  private static volatile long twinLimitBytes = TWIN_BYTES_MAX;
 
   private Pressure() {}
 
@@ -131,7 +144,7 @@ public final class Pressure {
       boolean mayShrink = Anchors.deaths() != deathsBefore && usedBytes() < FULL_BYTES;
       if (usedBytes() >= limit && !mayShrink) {
         spill();
-        System.gc();
+        collectEvicted();
       }
       floorBytes = usedBytes();
     }
@@ -191,13 +204,26 @@ public final class Pressure {
     measure();
     boolean hasManyWanted =
         Naming.wantedCount() > (isSpilling ? WANTED_MAX_IF_SPILLING : WANTED_MAX);
-    if (hasManyWanted || hasManyMirrors()) {
+    if (hasManyWanted || hasManyMirrors() || hasManyTwins()) {
       relieveSlowly();
     }
   }
 
   private static boolean hasManyMirrors() {
     return Mirrors.bytes() > (isSpilling ? MAX_BYTES / 6 : MAX_BYTES / 3);
+  }
+
+  private static boolean hasManyTwins() {
+    return Twins.usedBytes() > twinLimitBytes;
+  }
+
+  /** Frees the evicted mirrors that no thread uses, and their twins. */
+  private static void collectEvicted() {
+    System.gc();
+    synchronized (Heap.LOCK) {
+      WeakMirrors.purge();
+      twinLimitBytes = Math.max(TWIN_BYTES_MAX, Twins.usedBytes() + TWIN_GROWTH_BYTES_MIN);
+    }
   }
 
   @DontInline
@@ -208,8 +234,12 @@ public final class Pressure {
     }
     Publication.run();
     synchronized (Pressure.class) {
-      if (hasManyMirrors()) {
+      if (hasManyMirrors() || hasManyTwins()) {
         Eviction.evictAll();
+      }
+      // The eviction has freed the twins of the mirrors that the JVM had collected anyway.
+      if (hasManyTwins()) {
+        collectEvicted();
       }
     }
   }

@@ -66,6 +66,11 @@ final class WeakMirrors {
     entry.twinBytes = Block.twinBytes(mirror, address);
   }
 
+  /** Removes the cleared entries, and frees their twins. */
+  static void purge() {
+    TABLE.purge();
+  }
+
   /** Removes the cleared entries, and adds the addresses of the others to a list. */
   static void purge(Longs live) {
     TABLE.purge();
