@@ -64,13 +64,27 @@ public final class Twins {
 
   /** Reverses {@link #retain}, and frees the pages that no other mirror uses. */
   public static void release(long address, long bytes) {
+    // Adjacent pages are freed with one system call.
+    long unusedStart = 0;
+    long unusedBytes = 0;
     for (long page = address & -Heap.PAGE_BYTES; page < address + bytes; page += Heap.PAGE_BYTES) {
       int users = U.getInt(usersOf(page)) - 1;
       U.putInt(usersOf(page), users);
       if (users == 0) {
-        Native.discard(of(page), Heap.PAGE_BYTES);
-        usedBytes -= Heap.PAGE_BYTES;
+        unusedStart = unusedBytes == 0 ? page : unusedStart;
+        unusedBytes += Heap.PAGE_BYTES;
+      } else {
+        discard(unusedStart, unusedBytes);
+        unusedBytes = 0;
       }
+    }
+    discard(unusedStart, unusedBytes);
+  }
+
+  private static void discard(long start, long bytes) {
+    if (bytes > 0) {
+      Native.discard(of(start), bytes);
+      usedBytes -= bytes;
     }
   }
 }
