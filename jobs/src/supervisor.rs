@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait, waitpid,
+    Pid, Signal, WaitOptions, getpid, getppid, kill_process, kill_process_group, set_child_subreaper, wait,
+    waitpid,
 };
 use scifs_command::CliError;
 use serde::de::DeserializeOwned;
@@ -80,6 +81,23 @@ pub(crate) struct ReceivedSignal {
     pub(crate) number: i32,
     /// The terminal has sent it to the whole process group, which may include a command.
     pub(crate) is_from_terminal: bool,
+    pub(crate) is_from_parent: bool,
+}
+
+impl ReceivedSignal {
+    /// Takes a signal in the command of another rank than 0 of `--hosts`, and returns whether it means that the host
+    /// is shutting down. The job's own signals come from the rank's supervisor, which then learns of this one.
+    pub(crate) fn pass_on_shutdown(self) -> bool {
+        let is_shutdown = matches!(self.number, SIGHUP | SIGTERM) && !self.is_from_parent;
+        if is_shutdown
+            && self.number == SIGTERM
+            && let Some(supervisor) = getppid()
+        {
+            // This process dies with its parent, so that exists.
+            let _ = kill_process(supervisor, Signal::TERM);
+        }
+        is_shutdown
+    }
 }
 
 /// A line from a launcher.
@@ -182,7 +200,12 @@ impl<Input: Send + 'static, Timer: Copy + Eq> Supervisor<Input, Timer> {
                     inputs.notify(Notice::ChildExited);
                 } else if reports_them {
                     let is_from_terminal = info.si_code == libc::SI_KERNEL && number != SIGHUP;
-                    inputs.notify(Notice::Signal(ReceivedSignal { number, is_from_terminal }));
+                    let is_from_parent = sys::is_from_parent(&info);
+                    inputs.notify(Notice::Signal(ReceivedSignal {
+                        number,
+                        is_from_terminal,
+                        is_from_parent,
+                    }));
                 }
             }
         });

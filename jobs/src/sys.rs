@@ -104,3 +104,10 @@ pub(crate) fn unless_ignored(signals: &[i32]) -> io::Result<Vec<i32>> {
     let ignored = Status::from_file("/proc/self/status").map_err(io::Error::other)?.sigign;
     Ok(signals.iter().copied().filter(|signal| ignored >> (signal - 1) & 1 == 0).collect())
 }
+
+/// Returns whether the parent of this process has sent a signal with kill(2).
+pub(crate) fn is_from_parent(signal: &libc::siginfo_t) -> bool {
+    // SAFETY: a signal with this code has the field.
+    signal.si_code == libc::SI_USER
+        && unsafe { signal.si_pid() } == std::os::unix::process::parent_id().cast_signed()
+}

@@ -214,3 +214,18 @@ def test_leave_returns_once_the_host_is_free_and_is_refused_where_it_cannot_be(h
     refused = leave(hosts, 1)
     assert refused.returncode == FAILED and "a JVM" in refused.stderr
     assert "right" in job.finish()
+
+
+def test_a_program_that_ends_does_not_wait_for_a_silent_host(hosts, start):
+    (job,) = start("scifs spread --hosts h1 --distribute never -- sh -c 'echo ready; read _; exit 7'")
+    with cut(hosts, 1):
+        job.expect("h1 is silent")
+        assert not any("killing" in line for line in job.finish(7))
+
+
+def test_a_restartable_job_survives_a_shutdown(hosts, start):
+    script = "[ $SCIFS_RESTARTS != 0 ] || { echo ready; exec sleep 1000; }; echo again"
+    (job,) = start(f"scifs run --hosts h1,h2 --state job -- sh -c '{script}'")
+    job.expect("ready\n", 3)
+    signal_all(hosts, 2, signal.SIGTERM)
+    assert "again" in job.finish()

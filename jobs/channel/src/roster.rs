@@ -45,10 +45,17 @@ impl Roster {
         if rank == 0 { Presence::Present } else { Presence::ALL[usize::from(self.byte(rank as u64))] }
     }
 
-    /// Returns the presence of all ranks.
-    pub fn presences(&self) -> Vec<Presence> {
+    pub fn is_any_host_silent(&self) -> bool {
+        self.has(Presence::Silent)
+    }
+
+    pub fn is_any_host_gone(&self) -> bool {
+        self.has(Presence::Gone)
+    }
+
+    fn has(&self, presence: Presence) -> bool {
         let ranks = self.0.metadata().map_or(0, |metadata| metadata.len() as usize);
-        (0..ranks).map(|rank| self.presence(rank)).collect()
+        (0..ranks).any(|rank| self.presence(rank) == presence)
     }
 
     pub fn set_presence(&self, rank: usize, presence: Presence) -> io::Result<()> {

@@ -5,10 +5,21 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
+use std::time::Duration;
 
+use crossbeam_channel::bounded;
 use nix::fcntl::{FcntlArg, fcntl};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use scifs_channel::roster::{BELL_FILE, Presence, ROSTER_FILE, Roster};
+
+/// An evacuation that takes longer is reported.
+const EVACUATION_TIME_USUAL: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+pub(super) enum Evacuation {
+    Slow,
+    Ended(io::Result<()>),
+}
 
 #[derive(Debug)]
 pub(super) struct Attendance {
@@ -43,8 +54,8 @@ impl Attendance {
         if presence.is_given_up() { (&self.bell).write_all(&[0]) } else { Ok(()) }
     }
 
-    /// Calls `done` on another thread once nothing runs on a rank that is leaving.
-    pub(super) fn await_evacuation(&self, rank: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+    /// Waits on other threads until nothing runs on a rank that is leaving.
+    pub(super) fn await_evacuation(&self, rank: u32, report: impl Fn(Evacuation) + Send + 'static) {
         let bell = open_bell(&self.bell_path);
         let lock = libc::flock {
             l_type: libc::F_WRLCK as i16,
@@ -59,7 +70,15 @@ impl Attendance {
                 result => return Ok(result.map(drop)?),
             }
         };
-        thread::spawn(move || done(bell.and_then(wait)));
+        let (sender, ended) = bounded(1);
+        thread::spawn(move || sender.send(bell.and_then(wait)));
+        thread::spawn(move || {
+            let result = ended.recv_timeout(EVACUATION_TIME_USUAL).or_else(|_| {
+                report(Evacuation::Slow);
+                ended.recv()
+            });
+            report(Evacuation::Ended(result.unwrap_or_else(|error| Err(io::Error::other(error)))));
+        });
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use scifs_command::CliError;
 use scifs_control::Client;
 use scifs_control::exit::Exit;
-use scifs_control::reports::departure::LeaveProgress;
+use scifs_control::reports::departure::{Blocker, LeaveProgress};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IoContext;
@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
     Refused(String),
-    /// The node cannot hand over its pages yet.
+    /// Says why the host cannot leave yet.
     Blocked(String),
     /// The connection ends once the host has been cleaned up.
     Left,
@@ -49,13 +49,23 @@ pub(super) fn hand_over(node: &Client, on_blocked: impl FnOnce(String)) {
         match progress {
             Some(LeaveProgress { blocker: Some(blocker), grace_ms, .. }) => {
                 if waited_ms >= grace_ms {
-                    return on_blocked(blocker.to_string());
+                    return on_blocked(describe(&blocker));
                 }
                 waited_ms += PROGRESS_INTERVAL.as_millis() as u64;
             }
             _ => waited_ms = 0,
         }
         thread::sleep(PROGRESS_INTERVAL);
+    }
+}
+
+/// The usual remedies are not for a job, which has no files to delete and which no host can join.
+fn describe(blocker: &Blocker) -> String {
+    match blocker {
+        Blocker::NoMemory { .. } | Blocker::Stalled { .. } => {
+            "the other hosts lack the room for them, until the program frees memory or ends".into()
+        }
+        other => other.to_string(),
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) enum Report {
     },
     /// The rank's node has handed over its pages.
     Left,
+    /// The program has ended, so the job no longer waits for silent hosts.
+    Impatient,
     /// The hub passes this on to all ranks.
     Announce(Announcement),
     /// The rank no longer uses the cluster.
@@ -50,6 +52,8 @@ pub(super) enum Instruction {
     Announce(Announcement),
     /// Answers `Leaving` with the reason why the job needs the host.
     Stay(String),
+    /// Says why the host cannot leave yet.
+    Delay(String),
     /// Answers `Leaving` once nothing runs on the host any more.
     Leave,
     /// The nodes are about to be killed, and must not log the loss of each other. The answer is `Finished`.

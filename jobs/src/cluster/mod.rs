@@ -146,6 +146,8 @@ pub(crate) enum Change {
     /// This or another rank has failed. The nodes that are left still run until all ranks have finished.
     Failed(Failure),
     Announced(Announcement),
+    /// This host has signalled the rank to end.
+    ShuttingDown,
     /// The host is leaving, and nothing of the program is here any more. The owner ends its command, and then
     /// calls [`JobCluster::hand_over`].
     Evacuated,
@@ -159,7 +161,7 @@ pub(crate) struct Input(Message);
 
 impl Input {
     /// Says that the host is shutting down.
-    pub(crate) const SHUTDOWN: Self = Self(Message::Leave(None));
+    pub(crate) const SHUTDOWN: Self = Self(Message::Shutdown);
 }
 
 impl From<LostRank> for Input {
@@ -182,8 +184,9 @@ enum Message {
     Node(News),
     Lost(LostRank),
     Announce(Announcement),
-    /// Contains the connection of `scifs leave`, unless the host is shutting down.
-    Leave(Option<UnixStream>),
+    Shutdown,
+    /// Contains the connection of `scifs leave`.
+    Leave(UnixStream),
     HandoverBlocked(String),
 }
 
@@ -286,10 +289,9 @@ impl JobCluster {
                 self.report(&Report::Mounted { address: identity.address })
             }
             Message::Node(News::Failed(cause)) => self.on_node_failure(cause)?,
-            Message::Leave(requester) => {
-                self.report(&Report::Leaving { is_forced: requester.is_none() });
-                self.requesters.extend(requester);
-            }
+            Message::Shutdown => return Ok(vec![Change::ShuttingDown]),
+            Message::Leave(requester) => self.ask_to_leave(Some(requester)),
+            Message::Instruction(Instruction::Delay(message)) => self.answer(&Answer::Blocked(message)),
             Message::Instruction(Instruction::Stay(reason)) => {
                 self.answer(&Answer::Refused(reason));
                 self.requesters.clear();
@@ -315,6 +317,17 @@ impl JobCluster {
             Cause::Unreachable(_) => {}
         }
         Err(node::explain(cause))
+    }
+
+    /// Without a `requester`, the job fails if it cannot do without this host.
+    pub(crate) fn ask_to_leave(&mut self, requester: Option<UnixStream>) {
+        self.report(&Report::Leaving { is_forced: requester.is_none() });
+        self.requesters.extend(requester);
+    }
+
+    /// Tells the hub that the program has ended, so that no host is worth waiting for any more.
+    pub(crate) fn give_up_silent_hosts(&self) {
+        self.report(&Report::Impatient);
     }
 
     /// Lets the node hand over its pages and exit. [`Change::Ended`] follows.
@@ -362,7 +375,7 @@ impl JobCluster {
         let runtime = &self.node.insert(Node::start(&self.config, plan, supervisor)?).paths().runtime;
         if self.config.arrangement().is_some() {
             let inputs = supervisor.inputs();
-            leave::listen(runtime, move |requester| inputs.send(Input(Message::Leave(Some(requester)))))
+            leave::listen(runtime, move |requester| inputs.send(Input(Message::Leave(requester))))
                 .map_err(ClusterError::local("create a socket in", runtime))?;
         }
         Ok(())

@@ -354,6 +354,10 @@ impl Restarter<'_> {
     }
 
     fn on_signal(&mut self, mut signal: ReceivedSignal) {
+        // The supervisor then ends this rank like one that is lost, and the others carry on.
+        if self.plan.is_on_hosts && self.plan.place.rank > 0 && signal.pass_on_shutdown() {
+            return;
+        }
         // On another host, Ctrl-C looks like any other SIGINT.
         signal.is_from_terminal |= self.plan.is_on_hosts && signal.number == SIGINT;
         if let Some(ranks) = &self.ranks {

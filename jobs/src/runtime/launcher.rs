@@ -1,15 +1,17 @@
 //! The launcher: the parent of the coordinator and of the local processes.
 
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::process::{Signal, getppid, kill_process};
+use scifs_channel::roster::{ROSTER_FILE, Roster};
 use scifs_command::{CliError, Process};
 use scifs_control::exit::Exit;
+use scifs_control::sockets;
 use scifs_control::tools::SELF_EXE;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
@@ -32,6 +34,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same after a failure on an existing cluster, whose mount may block until a node is declared dead.
 const FAILURE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Ending {
@@ -95,6 +98,8 @@ struct Launcher<'a, R> {
     received: Vec<i32>,
     has_seen_ctrl_c: bool,
     profile: Option<serde_json::Value>,
+    /// This lies in the past until a cleanup begins that is worth waiting for.
+    cleanup_deadline: Instant,
     /// The coordinator's decision. Until that arrives, this is the failure to report if it never does.
     result: Result<u8, Failure>,
 }
@@ -116,7 +121,7 @@ impl<R: Runtime> Role for Launcher<'_, R> {
             (Event::Timer(_), Stage::Running) => self.report_interruption(),
             (Event::Timer(_), Stage::Exiting) => self.kill_processes(),
             (Event::Timer(_), Stage::Killing) => self.clean_up(),
-            (Event::Timer(_), _) => self.stage = Stage::Finished,
+            (Event::Timer(_), _) => self.await_cleanup(),
             (Event::Input(Some(_)) | Event::Signal(_) | Event::LauncherKilled, _) => {}
         }
         if matches!(self.stage, Stage::Exiting | Stage::Killing) && self.processes.is_empty() {
@@ -169,6 +174,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             received: Vec::new(),
             has_seen_ctrl_c: false,
             profile: None,
+            cleanup_deadline: Instant::now(),
             result: Err(Failure::of_job(&death)),
         })
     }
@@ -237,7 +243,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
 
     /// Forwards a signal to rank 0. A launcher that does not run that rank ends the job.
     fn on_signal(&mut self, signal: ReceivedSignal) {
-        let ReceivedSignal { number, is_from_terminal } = signal;
+        let ReceivedSignal { number, is_from_terminal, .. } = signal;
         if R::PROGRAM_SIGNALS.contains(&number) {
             if let Some(pid) = self.first_pid
                 && self.job.first_rank() == 0
@@ -246,14 +252,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             }
             return;
         }
-        if self.job.is_dispensable::<R>() && matches!(number, SIGHUP | SIGTERM) {
-            // The host may be shutting down. The supervisor ends this process once the program has left.
-            if number == SIGTERM
-                && let Some(supervisor) = getppid()
-            {
-                // This process dies with its parent, so that exists.
-                let _ = kill_process(supervisor, Signal::TERM);
-            }
+        if self.job.is_dispensable::<R>() && signal.pass_on_shutdown() {
             return;
         }
         self.has_seen_ctrl_c |= is_from_terminal && number == SIGINT;
@@ -313,7 +312,20 @@ impl<'a, R: Runtime> Launcher<'a, R> {
         } else if self.result.is_err() && matches!(self.job.cluster, Cluster::Mounted(_)) {
             self.enter(Stage::CleaningUp, FAILURE_CLEANUP_TIMEOUT);
         } else {
-            self.enter(Stage::CleaningUp, CLEANUP_TIMEOUT);
+            self.cleanup_deadline = Instant::now() + CLEANUP_TIMEOUT;
+            self.enter(Stage::CleaningUp, ROSTER_INTERVAL);
+        }
+    }
+
+    /// A silent host blocks the coordinator. The hub gives that host up once this process has exited.
+    fn await_cleanup(&mut self) {
+        let is_host_silent = self.job.is_on_hosts()
+            && File::open(sockets::runtime_dir().join(ROSTER_FILE))
+                .is_ok_and(|file| Roster(file).is_any_host_silent());
+        if is_host_silent || Instant::now() >= self.cleanup_deadline {
+            self.stage = Stage::Finished;
+        } else {
+            self.supervisor.set_timer(Stage::CleaningUp, ROSTER_INTERVAL);
         }
     }
 }

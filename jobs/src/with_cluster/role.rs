@@ -75,8 +75,9 @@ pub(crate) fn supervise_rank(
 ) -> Result<u8, CliError> {
     let mut supervisor = Supervisor::behind_with(launcher, |lost: LostRank| Some(lost.into()))?;
     supervisor.adopt_orphans()?;
-    if task.kind == Kind::OneProgram && config.place.rank > 0 {
-        // The launcher sends no signals to such a rank, so this one comes from its own host.
+    let is_remote = config.arrangement().is_some() && config.place.rank > 0;
+    if is_remote && matches!(task.kind, Kind::OneProgram | Kind::Restartable) {
+        // The launcher's signals arrive through the pipe, so this one comes from the rank's own host.
         let inputs = supervisor.inputs();
         on_sigterm(move || inputs.send(Input::SHUTDOWN))?;
     }
@@ -201,10 +202,18 @@ impl ClusterRank<'_> {
             Change::Announced(Announcement::Continued) => self.suspended = None,
             Change::Announced(Announcement::Exited) => {
                 self.suspended = None;
+                if self.is_the_program() {
+                    self.cluster.give_up_silent_hosts();
+                }
                 if self.task.kind == Kind::OneProgram && self.is_remote() {
                     self.supervisor.set_timer(Timer::Dismiss, DISMISSAL_DELAY);
                 }
             }
+            Change::ShuttingDown if self.task.kind == Kind::Restartable => {
+                self.is_cut_short = true;
+                self.fail(Failure::new(format!("{} has received SIGTERM", self.config.describe_rank())));
+            }
+            Change::ShuttingDown => self.cluster.ask_to_leave(None),
             Change::Evacuated => {
                 self.suspended = None;
                 self.supervisor.kill_commands();

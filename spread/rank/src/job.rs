@@ -190,7 +190,7 @@ pub(crate) fn presence(rank: usize) -> Presence {
 }
 
 pub(crate) fn is_any_host_silent() -> bool {
-    roster().is_some_and(|roster| roster.presences().contains(&Presence::Silent))
+    roster().is_some_and(Roster::is_any_host_silent)
 }
 
 /// Ends a process that has needed a host which is gone. The hub has told the user of that.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use scifs_channel::roster::Presence;
+use scifs_channel::roster::{Presence, Roster};
 
 use crate::clocks::Readings;
 use crate::cpu::{self, Call};
@@ -35,9 +35,7 @@ pub(crate) enum AttachError {
     Pipe(std::io::Error),
     #[error(transparent)]
     File(#[from] memory::FileError),
-    #[error(
-        "cannot connect to rank {rank} ({problem}); pass --ports with a range that the firewalls let through"
-    )]
+    #[error("cannot connect to rank {rank} ({problem}); {}", advice_on_connections())]
     Connect { rank: usize, problem: String },
     #[error("rank {rank} cannot take part: {problem}")]
     Refused { rank: usize, problem: String },
@@ -46,6 +44,15 @@ pub(crate) enum AttachError {
          wrongly after a move; use machines of one kind"
     )]
     Processor { rank: usize, difference: String },
+}
+
+fn advice_on_connections() -> &'static str {
+    // Once the program has started, each rank has been reached before.
+    if job::roster().is_some_and(Roster::are_hosts_dispensable) {
+        "its host may have failed"
+    } else {
+        "pass --ports with a range that the firewalls let through"
+    }
 }
 
 thread_local! {

@@ -7,7 +7,7 @@ use indicatif::HumanDuration;
 use scifs_channel::roster::Presence;
 
 use super::{Input, Phase, State};
-use crate::cluster::attendance::Attendance;
+use crate::cluster::attendance::{Attendance, Evacuation};
 use crate::cluster::channel::Silence;
 use crate::cluster::error::ClusterError;
 use crate::cluster::messages::Instruction;
@@ -81,6 +81,21 @@ impl State {
             self.set_presence(rank, presence);
         }
         complain(&news);
+        if self.has_program_ended {
+            self.give_up_silent_hosts();
+        }
+    }
+
+    /// The nodes of these hosts may still have their leases, but no program is left that could notice.
+    pub(super) fn give_up_silent_hosts(&mut self) {
+        self.has_program_ended = true;
+        let silent: Vec<_> =
+            self.seats.keys().copied().filter(|it| self.presence(*it) == Presence::Silent).collect();
+        for rank in silent {
+            self.set_presence(rank, Presence::Gone);
+            self.dismiss(rank);
+            self.remove_node_of(rank);
+        }
     }
 
     pub(super) fn on_disconnection(&mut self, rank: u32, cause: io::ErrorKind) {
@@ -156,16 +171,24 @@ impl State {
         let inputs = self.sender.clone();
         if let Some(attendance) = &self.attendance {
             // Sending fails only after the hub has ended.
-            attendance
-                .await_evacuation(rank, move |result| drop(inputs.send(Input::Evacuated(rank, result))));
+            attendance.await_evacuation(rank, move |news| drop(inputs.send(Input::Evacuation(rank, news))));
         }
     }
 
-    pub(super) fn on_evacuated(&mut self, rank: u32, result: io::Result<()>) {
-        match result {
-            Err(error) => self.fail_roster(error),
-            Ok(()) if self.seats[&rank].is_dismissed => {}
-            Ok(()) => self.seats[&rank].channel.send(&Instruction::Leave),
+    pub(super) fn on_evacuation(&mut self, rank: u32, news: Evacuation) {
+        match news {
+            _ if self.seats[&rank].is_dismissed => {}
+            Evacuation::Slow => {
+                let message = format!(
+                    "{} still has processes of the job; a large one takes time to return, and one that is stopped \
+                     or waits for the child of a vfork cannot until it continues",
+                    self.host_of(rank)
+                );
+                complain(&message);
+                self.seats[&rank].channel.send(&Instruction::Delay(message));
+            }
+            Evacuation::Ended(Ok(())) => self.seats[&rank].channel.send(&Instruction::Leave),
+            Evacuation::Ended(Err(error)) => self.fail_roster(error),
         }
     }
 

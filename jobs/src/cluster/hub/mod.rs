@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use super::attendance::Attendance;
+use super::attendance::{Attendance, Evacuation};
 use super::channel::{Channel, Silence};
 use super::door::Door;
 use super::error::ClusterError;
@@ -60,6 +60,7 @@ impl Hub {
             sender: sender.clone(),
             seats: BTreeMap::new(),
             attendance: None,
+            has_program_ended: false,
             phase: Phase::Gathering {
                 gathering: Gathering::new(&config.place),
                 _door: door,
@@ -108,7 +109,7 @@ enum Input {
     /// The connection to a rank has ended, with this error.
     Lost(u32, io::ErrorKind),
     Silence(u32, Silence),
-    Evacuated(u32, io::Result<()>),
+    Evacuation(u32, Evacuation),
     Excluded(u32),
     CannotAccept(io::Error),
 }
@@ -159,6 +160,7 @@ struct State {
     seats: BTreeMap<u32, Seat>,
     /// A job with `--hosts` has this once its nodes have mounted.
     attendance: Option<Attendance>,
+    has_program_ended: bool,
     phase: Phase,
 }
 
@@ -185,7 +187,7 @@ impl State {
                     }
                 }
                 Some(Input::Silence(rank, silence)) => self.on_silence(rank, silence),
-                Some(Input::Evacuated(rank, result)) => self.on_evacuated(rank, result),
+                Some(Input::Evacuation(rank, news)) => self.on_evacuation(rank, news),
                 Some(Input::CannotAccept(error)) => self.abort(Failure::from(ClusterError::Listen(error))),
                 None => self.on_timeout(),
             }
@@ -201,6 +203,7 @@ impl State {
             Report::Failed(failure) if self.can_do_without(rank) => self.go_on_without(rank, &failure),
             Report::Failed(failure) => self.abort(failure),
             Report::Leaving { is_forced } => self.on_leaving(rank, is_forced),
+            Report::Impatient => self.give_up_silent_hosts(),
             Report::Left => self.on_left(rank),
             Report::Finished => self.finish(rank),
             Report::Arrived(_) => {}

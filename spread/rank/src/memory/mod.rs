@@ -38,10 +38,11 @@ pub(crate) use inputs::Inputs;
 use rustix::io::{Errno, Result};
 use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 use rustix::process::{Resource, getrlimit};
+use scifs_channel::roster::Roster;
 use scifs_spread_abi::{Board, HOME_GATE, PAGE_BYTES};
 
-use crate::cpu;
 use crate::report::{self, OrFail};
+use crate::{cpu, job};
 
 /// The address of the file in every process. It lies below the cluster-wide addresses of SciFS files.
 const BASE: usize = 0x1000_0000_0000;
@@ -412,6 +413,13 @@ pub(crate) fn may_reserve_privately() -> bool {
 }
 
 pub(crate) fn fail_unavailable() -> ! {
+    if job::roster().is_some_and(Roster::is_any_host_gone) {
+        report::fail(format_args!(
+            "process {} is killed, because a page of it is unavailable; that was on a host that is gone, or the \
+             remaining hosts are out of memory",
+            std::process::id()
+        ));
+    }
     report::fail(
         "a page of the program is unavailable, because the cluster is out of memory or a node has failed; \
          add nodes, or raise their memory=",

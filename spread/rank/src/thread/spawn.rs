@@ -185,6 +185,9 @@ impl Thread {
     /// Returns the result of a fork that could not copy the shared memory. It starts over if that memory can
     /// become private, because a child inherits far units without a copy.
     fn recover_from_failed_copy(&self, errno: Errno) -> Errno {
+        if errno == Errno::IO {
+            memory::fail_unavailable();
+        }
         if errno == Errno::NOMEM && self.seat.is_some() && self.process.unshare_memory() {
             return RESTART;
         }
