@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use scifs::daemon::control::{Observers, RunningNode, Server};
 use scifs::daemon::{Startup, StopReason};
 use scifs_command::CliError;
@@ -19,7 +20,7 @@ use scifs_control::options::{HostPort, Options};
 use scifs_control::reports::departure::LeaveOutcome;
 use scios::auth::Secret;
 use scios::node::NodeConfig;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::{Handle, Signals};
 
 pub(crate) struct Supervisor {
@@ -33,10 +34,22 @@ pub(crate) struct Supervisor {
     metrics: Option<HttpServer>,
 }
 
+/// Keeps `ulimit -f` from killing the daemon, whose memfds count as files.
+fn lift_file_size_limit() -> Result<(), CliError> {
+    let refuse = |message| CliError::Reported { message, exit: Exit::System };
+    scifs_jobs::check_file_size_limit().map_err(refuse)?;
+    let limit = getrlimit(Resource::Fsize);
+    setrlimit(Resource::Fsize, Rlimit { current: limit.maximum, ..limit })
+        .map_err(|errno| refuse(format!("cannot raise `ulimit -f`: {errno}; remove that limit")))?;
+    // If somebody lowers the limit later, only the calls fail that exceed it.
+    signal_hook::flag::register(SIGXFSZ, Arc::default()).map(drop).map_err(CliError::Signals)
+}
+
 impl Supervisor {
     /// Installs signal handlers and binds the control socket, which reserves the node name on this host. Call
     /// this before starting the node.
     pub(crate) fn start(name: &str, startup: &Arc<Startup>) -> Result<Self, CliError> {
+        lift_file_size_limit()?;
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(CliError::Signals)?;
         let (stop, stopped) = unbounded();
         let is_ready = Arc::new(AtomicBool::new(false));

@@ -41,7 +41,7 @@ use scifs_control::options::Options;
 
 pub use cluster::{Network, is_node_of_hosts, leave_job};
 pub use error::{IoContext, JobError};
-pub use memory::Tenant;
+pub use memory::{Tenant, check_file_size_limit};
 pub use sys::tie_to_parent;
 pub use temporary::TemporaryClusters;
 pub use text::describe_process;

@@ -2,7 +2,9 @@
 
 use std::fmt::Debug;
 
+use rustix::process::{Resource, getrlimit};
 use scifs_control::options::Options;
+use scios::limits::{MEMFD_START, SEGMENT_BYTES_MAX};
 use scios::memory::MachineMemory;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +34,19 @@ impl NodeMemory {
     pub(crate) fn yield_to(self, tenant: &dyn Tenant, ranks: u32) -> Result<Option<String>, String> {
         let bytes_max = tenant.node_bytes_max(self.machine, ranks)?;
         Ok((bytes_max < self.bytes).then(|| format!("memory={bytes_max}")))
+    }
+}
+
+/// Checks that the hard limit on the size of files lets a node start. The kernel applies that limit to the sparse
+/// memfds in which a node keeps its pages. An error has the form "problem; remedy".
+pub fn check_file_size_limit() -> Result<(), String> {
+    match getrlimit(Resource::Fsize).maximum {
+        Some(limit) if limit < MEMFD_START + SEGMENT_BYTES_MAX => Err(format!(
+            "a node keeps its pages in sparse files of {} TiB, which exceed the hard limit of `ulimit -f`; set only \
+             the soft limit with `ulimit -S -f`, or have root remove fsize from /etc/security/limits.conf",
+            SEGMENT_BYTES_MAX >> 40
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -32,6 +32,7 @@ MISTAKES = {
     "closed port": (FIREWALL, ["from h0 to 10.77.0.2:", "--ports"]),
     "no fuse": ("mount -t tmpfs none /dev; mknod -m 666 /dev/null c 1 3", ["/dev/fuse", "modprobe fuse"]),
     "private fuse": ("chmod 600 /dev/fuse", ["chmod 666 /dev/fuse"]),
+    "small files": ("echo ulimit -f 1000000 >/home/alice/.bashrc", ["hard limit", "ulimit -S -f"]),
     "old kernel": (with_uname("Linux 4.18.0-553.el8 x86_64"), ["4.18.0", "6.6 or later"]),
     "old glibc": (OLD_GLIBC, ["GLIBC_2.", "built on the oldest host"]),
     "architecture": (with_uname("Linux 6.12.0 aarch64"), ["aarch64", "leave it out"]),
@@ -52,6 +53,10 @@ def test_a_mistake_is_named_with_its_host_and_remedy(new_hosts, mistake):
     assert message.startswith("scifs: h1: ") and all(word in message for word in words), errors
     assert output == ""
     assert not list(new_hosts.path(1, ".cache/scifs/bin").glob("*-*.*")), "a partial copy remains"
+
+
+def test_a_soft_limit_on_file_sizes_affects_neither_the_nodes_nor_the_heap(hosts):
+    assert hosts.run("ulimit -S -f 1000000; scifs java --hosts h1 --version")[0] != ""
 
 
 def test_a_missing_program_is_found_before_any_rank_starts(hosts):

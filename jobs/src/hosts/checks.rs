@@ -54,6 +54,7 @@ fn too_old(release: &str) -> String {
 /// Checks a host whose helper has started.
 pub(super) fn check_system(session: &mut Session) -> Result<(), String> {
     session.facts().fuse.clone()?;
+    session.facts().file_size_limit.clone()?;
     let release = session.facts().kernel.clone();
     if version(&release) < KERNEL_MIN {
         try_native_job(session).map_err(|problem| format!("{} ({problem})", too_old(&release)))?;

@@ -127,6 +127,7 @@ fn collect_facts() -> Result<Facts, String> {
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         cpus: thread::available_parallelism().map_or(1, Into::into),
         fuse: check_fuse(),
+        file_size_limit: crate::check_file_size_limit(),
         addresses: cluster::addresses().map_err(|error| format!("cannot list its addresses: {error}"))?,
         ssh_ends: ssh.split(' ').filter_map(|word| word.parse().ok()).collect(),
         has_rdma_device: fs::read_dir("/sys/class/infiniband")

@@ -30,6 +30,7 @@ pub(super) struct Facts {
     pub(super) kernel: String,
     pub(super) cpus: usize,
     pub(super) fuse: Result<(), String>,
+    pub(super) file_size_limit: Result<(), String>,
     pub(super) addresses: Vec<Address>,
     /// The addresses of both ends of the ssh connection.
     pub(super) ssh_ends: Vec<IpAddr>,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use scifs_command::CliError;
 use scifs_control::files::Consistency;
 use scifs_heap::{Heap, OpenOptions, Writers};
@@ -20,6 +21,18 @@ use super::naming::Namer;
 
 /// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
 const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;
+
+/// `ulimit -f` is meant for the program's files, and would kill this process when it sets the size of the heap.
+fn without_soft_file_size_limit<T>(action: impl FnOnce() -> T) -> T {
+    let limit = getrlimit(Resource::Fsize);
+    let set = |current| {
+        setrlimit(Resource::Fsize, Rlimit { current, ..limit }).expect("the hard limit allows that");
+    };
+    set(limit.maximum);
+    let result = action();
+    set(limit.current);
+    result
+}
 
 /// The settings that the JVMs of one launcher share.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -65,7 +78,7 @@ impl Runtime for Java {
             return Err(JavaError::OldHeap(path.into()).into());
         }
         // This only gives an early error. Each JVM checks the file that it opens itself.
-        match Heap::open_with(path, options) {
+        match without_soft_file_size_limit(|| Heap::open_with(path, options)) {
             Ok(_) => Ok(()),
             Err(error @ scifs_heap::Error::OtherWriters { .. }) => {
                 Err(JavaError::UntrustedHeap(error).into())

@@ -14,6 +14,25 @@ fn run(program: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
+fn a_soft_limit_on_file_sizes_does_not_affect_a_node_and_a_hard_one_is_refused() {
+    let sandbox = Sandbox::new("file-size");
+    let mountpoint = sandbox.mkdir("ant");
+    let mount = |limits: &str| {
+        let mut command = sandbox.external("prlimit");
+        command.arg(format!("--fsize={limits}")).arg(sandbox.program());
+        command.args([&mountpoint, "-o", &format!("name=ant,{NODE_OPTIONS}")]).output().unwrap()
+    };
+    let refused = mount("1000000000");
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("ulimit -S -f"), "{refused:?}");
+
+    assert_success(&mount("4096:"), "with a soft limit");
+    let file = format!("{mountpoint}/file");
+    std::fs::write(&file, [7; 100_000]).unwrap();
+    assert_eq!(std::fs::read(&file).unwrap(), [7; 100_000]);
+}
+
+#[test]
 fn mount_returns_when_ready_and_umount_stops_the_node() {
     let sandbox = Sandbox::new("returns");
     let mountpoint = sandbox.mount("ant", "");
