@@ -22,10 +22,12 @@ pub(super) enum HostsError {
          ~/.ssh/config"
     )]
     Name(String),
-    #[error("{host}: {setting} is not a setting of a host; write HOST:memory=SIZE")]
+    #[error("{host}: {setting} is not a setting of a host; write HOST:memory=SIZE or HOST:slots=N")]
     Setting { host: String, setting: String },
     #[error("{host}: memory=: {source}")]
     Memory { host: String, source: SizeError },
+    #[error("{host}: slots={count} is not a number of CPUs; write a positive integer")]
+    Slots { host: String, count: String },
     #[error("cannot read --hostfile {path}: {source}")]
     File { path: PathBuf, source: io::Error },
     #[error("--hostfile {0} names no host; write one on each line")]
@@ -41,6 +43,7 @@ impl CommandError for HostsError {
             Self::Name(_)
             | Self::Setting { .. }
             | Self::Memory { .. }
+            | Self::Slots { .. }
             | Self::File { .. }
             | Self::EmptyFile(_) => Exit::Usage,
             Self::Unfit(_) => Exit::System,

@@ -90,7 +90,8 @@ fn examine_host(opened: Outcome<Session>, search: Option<&[OsString]>) -> (HostR
         Err(problem) => return (HostReport { start: Some(Err(problem)), ..report }, None),
     };
     report.start = Some(Ok(session.facts().kernel.clone()));
-    report.cpus = Some(session.facts().cpus);
+    let slots = session.settings().slots().map_or(usize::MAX, Into::into);
+    report.cpus = Some(session.facts().cpus.min(slots));
     let mount =
         checks::check_system(&mut session).and_then(|()| checks::try_command(&mut session, &["true"]));
     if mount.is_ok() {

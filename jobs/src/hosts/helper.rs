@@ -27,6 +27,7 @@ use super::protocol::{
     Assignment, Facts, HELPER_COMMAND, MARKER, Request, Surroundings, TrialNode, with_own_directory,
 };
 use super::session::in_parallel;
+use super::slots;
 use super::tether::HelperEnd;
 use crate::cluster::{self, Channel, Config, Door, Host, Meeting};
 use crate::daemon::Detach;
@@ -237,8 +238,11 @@ fn supervise(pipe: RawFd, listener: Option<RawFd>, detach: Detach) -> Result<u8,
         BufReader::new(fs::File::from(sys::take_descriptor(pipe).context("inherit", "a pipe")?));
     let mut line = String::new();
     launcher.read_line(&mut line).context("read", "the launcher's pipe")?;
-    let Assignment { place, network, options, arrangement, task, .. } =
+    let Assignment { place, network, options, arrangement, task, slots, .. } =
         serde_json::from_str(&line).context("parse", "the launcher's message")?;
+    if let Some(count) = slots {
+        slots::confine_to(count).context("apply", "slots=")?;
+    }
     let config = Config { place, meeting: Meeting::Arranged(arrangement), network, options, detach };
     with_cluster::supervise_rank(&task, config, launcher, listener.map(Into::into))
 }

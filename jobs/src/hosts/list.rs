@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::Ipv6Addr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use scifs_control::options::Size;
@@ -12,11 +13,12 @@ use super::error::HostsError;
 #[derive(Clone, Debug, clap::Args)]
 pub struct HostList {
     /// Use this machine and these others, which need only sshd and FUSE; separate them with commas.
-    /// HOST:memory=SIZE overrides -o memory= on one host, and localhost:memory=SIZE on this machine
+    /// HOST:memory=SIZE overrides -o memory= on one host, and HOST:slots=N confines the job to N of its CPUs. Use
+    /// the name localhost for this machine
     #[arg(long, value_name = "[USER@]HOST", value_delimiter = ',', value_hint = clap::ValueHint::Hostname)]
     hosts: Vec<String>,
-    /// Like --hosts, with one on each line, which memory=SIZE may follow. Comments after # and other settings,
-    /// such as slots=4, are ignored
+    /// Like --hosts, with one on each line, which memory=SIZE and slots=N may follow. Comments after # and other
+    /// settings are ignored
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     hostfile: Option<PathBuf>,
 }
@@ -32,20 +34,35 @@ pub(super) struct ListedHost {
 pub(super) struct HostSettings {
     /// A valid size, which only the host itself can compare with its memory.
     memory: Option<String>,
+    /// The most CPUs that the job may use.
+    slots: Option<NonZeroUsize>,
 }
 
 impl HostSettings {
     /// Applies a word of the form `NAME=value`. Returns whether the name is known.
     fn apply(&mut self, host: &str, setting: &str) -> Result<bool, HostsError> {
-        let Some(size) = setting.strip_prefix("memory=") else { return Ok(false) };
-        Size::parse(size).map_err(|source| HostsError::Memory { host: host.into(), source })?;
-        self.memory = Some(size.into());
+        match setting.split_once('=') {
+            Some(("memory", size)) => {
+                Size::parse(size).map_err(|source| HostsError::Memory { host: host.into(), source })?;
+                self.memory = Some(size.into());
+            }
+            Some(("slots", count)) => {
+                let invalid = |_| HostsError::Slots { host: host.into(), count: count.into() };
+                self.slots = Some(count.parse().map_err(invalid)?);
+            }
+            _ => return Ok(false),
+        }
         Ok(true)
     }
 
     /// Adds the settings of a later mention of the same machine. Those of the earlier one prevail.
     pub(super) fn complete(&mut self, later: &Self) {
         self.memory = self.memory.take().or_else(|| later.memory.clone());
+        self.slots = self.slots.or(later.slots);
+    }
+
+    pub(super) fn slots(&self) -> Option<NonZeroUsize> {
+        self.slots
     }
 
     /// Returns the mount options that follow those of the job.
@@ -148,20 +165,31 @@ mod tests {
     #[test]
     fn reads_the_files_of_mpirun() {
         let text = "# The lab\nbob slots=4 max_slots=8\n\n  alice@carol # slow\r\ndave -oUser=root\n";
-        let expected = [host("bob", None), host("alice@carol", None), host("dave -oUser=root", None)];
+        let expected =
+            [with_slots(host("bob", None), 4), host("alice@carol", None), host("dave -oUser=root", None)];
         assert_eq!(parse_file(text).unwrap(), expected);
     }
 
     fn host(name: &str, memory: Option<&str>) -> ListedHost {
-        ListedHost { name: name.into(), settings: HostSettings { memory: memory.map(Into::into) } }
+        ListedHost {
+            name: name.into(),
+            settings: HostSettings { memory: memory.map(Into::into), slots: None },
+        }
+    }
+
+    fn with_slots(mut host: ListedHost, slots: usize) -> ListedHost {
+        host.settings.slots = NonZeroUsize::new(slots);
+        host
     }
 
     #[test]
-    fn memory_may_follow_any_name() {
+    fn settings_may_follow_any_name() {
         for name in ["bob", "alice@fd00::2", "fd00::", "::1"] {
             assert_eq!(parse_argument(name).unwrap(), host(name, None));
             assert_eq!(parse_argument(&format!("{name}:memory=64G")).unwrap(), host(name, Some("64G")));
-            assert_eq!(parse_file(&format!("{name} slots=2 memory=80%")).unwrap(), [host(name, Some("80%"))]);
+            let both = [with_slots(host(name, Some("80%")), 2)];
+            assert_eq!(parse_file(&format!("{name} slots=2 memory=80%")).unwrap(), both);
+            assert_eq!([parse_argument(&format!("{name}:slots=2:memory=80%")).unwrap()], both);
         }
     }
 
@@ -172,7 +200,9 @@ mod tests {
         {
             assert!(parse_argument(text).unwrap_err().to_string().starts_with("bob: "), "{text}");
         }
-        assert!(parse_file("bob memory=101%").is_err());
+        for line in ["bob memory=101%", "bob slots=0", "bob slots=all"] {
+            assert!(parse_file(line).unwrap_err().to_string().starts_with("bob: "), "{line}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod network;
 mod output;
 mod protocol;
 mod session;
+mod slots;
 mod ssh;
 mod tether;
 mod trial;
@@ -150,6 +151,7 @@ impl Job<'_> {
                     patience,
                 },
                 task: task.clone(),
+                slots: sessions[rank].settings().slots(),
                 surroundings,
             });
         }

@@ -5,6 +5,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -104,6 +105,7 @@ pub(super) struct Assignment {
     pub(super) options: Vec<String>,
     pub(super) arrangement: Arrangement,
     pub(super) task: Task,
+    pub(super) slots: Option<NonZeroUsize>,
     pub(super) surroundings: Surroundings,
 }
 
