@@ -1,5 +1,6 @@
 #!/bin/bash
-# Checks that a job with --hosts chooses soft-RoCE by itself, and TCP if a host cannot use that.
+# Checks that a job with --hosts chooses soft-RoCE by itself, and TCP if a host cannot use that. It also moves a
+# process and a thread to the other host, on Debian's stock kernel.
 #   cargo xtask guest --cpus 2 --memory 2048 -- tests/guest/hosts.sh SCIFS
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -euo pipefail
@@ -14,6 +15,11 @@ if [ $# = 1 ]; then
 fi
 
 on 0 sh -c 'cat >scifs; chmod +x scifs; printf "Host *\nConnectTimeout 120\nServerAliveInterval 120\n" >>.ssh/config' <"$scifs"
+for part in scifs-spread-rank libscifs_spread_preload.so team; do
+    on 0 sh -c "cat >$part; chmod +x $part" <"$(dirname "$scifs")/$part"
+done
+# Emulated guests stall at times; the long failure timeout prevents expulsions.
+site=(--hosts h1 --timeout 300 -o memory=64M,failure_timeout_ms=120000,spin_us=0)
 
 # Usage: expect FABRIC WORDS
 expect() {
@@ -21,9 +27,7 @@ expect() {
         if [ $SCIFS_RANK = 1 ]; then hostname >new; mv new name; exit; fi
         until [ -e name ]; do sleep 0.2; done
         echo "read $(cat name)"; scifs status --json .'
-    # Emulated guests stall at times; the long failure timeout prevents expulsions.
-    on 0 ./scifs with-cluster --hosts h1 --timeout 300 -o memory=64M,failure_timeout_ms=120000,spin_us=0 \
-        -- sh -c "$script" 2>&1 | tee /tmp/printed
+    on 0 ./scifs with-cluster "${site[@]}" -- sh -c "$script" 2>&1 | tee /tmp/printed
     grep -q "2 hosts over $2" /tmp/printed
     grep -q "\"fabric\": \"$1\"" /tmp/printed
     grep -qx "read h1" /tmp/printed
@@ -32,4 +36,9 @@ expect() {
 expect verbs RDMA
 on 1 sh -c 'echo ulimit -l 8192 >.bashrc'
 expect tcp "TCP.*h1: ulimit -l"
-echo "2 passed, 0 failed"
+
+# The first team is a process that leaves as a whole, with both of its threads. The second is the job's first
+# process, whose threads leave through shared memory.
+on 0 ./scifs spread "${site[@]}" --threads 1 --distribute remote -- sh -c './team; exec ./team' | tee /tmp/printed
+[ "$(cat /tmp/printed)" = $'3 ranks\n3 ranks' ]
+echo "3 passed, 0 failed"

@@ -84,6 +84,10 @@ pub(super) fn paging(runner: &Runner) -> Result<(), Error> {
 
 pub(super) fn hosts(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Hosts])?;
+    let source = paths::workspace().join("tests/hosts/team.c");
+    output_of(
+        Command::new("cc").args(["-O1", "-fopenmp", "-o"]).args([paths::debug().join("team"), source]),
+    )?;
     runner.count(
         in_guest(&["--env=CARGO_TARGET_DIR", "--cpus=2", "--memory=2048"])
             .arg("tests/guest/hosts.sh")
