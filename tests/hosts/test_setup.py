@@ -172,6 +172,29 @@ def test_doctor_shows_all_hosts_and_asks_only_for_what_jobs_need(new_hosts):
     assert report["fabric"] == "tcp" and all(report["hosts"][2]["link"].values())
 
 
+def test_doctor_and_spread_name_a_host_that_cannot_run_threads(new_hosts):
+    with new_hosts.path(1, ".bashrc").open("a") as file:
+        file.write("export SCIFS_PRETENDED_PROCESSOR=no-avx2\n")
+    output, _ = new_hosts.run("scifs doctor --hosts h1,h2")
+    assert output.count("its processor") == 1 and "h1: its processor lacks avx2" in output
+    # The rank after the unfit one gets the work.
+    for distribution, printed in [("always", "2 ranks\n"), ("remote-threads", "3 ranks\n")]:
+        output, errors = new_hosts.run(
+            f"scifs spread --hosts h1,h2 --threads 1 --distribute {distribution} -- ./team"
+        )
+        assert output == printed and "h1 (rank 1) gives only its memory" in errors
+
+
+def test_slots_limit_the_cpus_of_a_job(hosts):
+    cpus = len(os.sched_getaffinity(0))
+    site = "--hostfile <(echo localhost slots=1; echo h1 slots=1 max_slots=8; echo bob@h2 slots=4096)"
+    output, _ = hosts.run(f"scifs with-cluster {site} -- sh -c 'echo $SCIFS_RANK $(nproc)' | sort")
+    assert output == f"0 1\n1 1\n2 {cpus}\n"
+    assert hosts.run("scifs spread --hosts localhost:slots=1,h1:slots=1 -- nproc")[0] == "2\n"
+    output, _ = hosts.run("scifs java --hosts localhost:slots=1,h1 -Xlog:gc+init --version")
+    assert " total, 1 available" in output
+
+
 def test_python_gets_the_memory_of_all_hosts(home):
     with make_hosts(home, "--share", HERE, "--share", sys.prefix) as hosts:
         # The checkout may be in a directory that alice cannot enter.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish};
 use scifs_command::CliError;
+use scifs_processor::{Processor, Vendors};
 use scios::node::Bandwidth;
 use serde::Serialize;
 
@@ -35,6 +36,8 @@ pub struct HostReport {
     /// Logging in and starting SciFS. This gives the release of the kernel.
     pub start: Option<Result<String, String>>,
     pub mount: Option<Result<(), String>>,
+    /// Running the threads of a native program that has started on this machine.
+    pub processor: Option<Result<(), String>>,
     pub native_job: Option<Result<(), String>>,
     /// The output of the caller's command.
     pub search: Option<Result<String, String>>,
@@ -89,12 +92,16 @@ fn examine_host(opened: Outcome<Session>, search: Option<&[OsString]>) -> (HostR
         Ok(session) => session,
         Err(problem) => return (HostReport { start: Some(Err(problem)), ..report }, None),
     };
+    let processor = &session.facts().processor;
+    let can_run_threads = processor.check_alone().is_ok();
+    let fit = processor.check_beside(Processor::of_this_machine(), Vendors::One);
+    report.processor = Some(fit.map_err(|obstacle| obstacle.to_string()));
     report.start = Some(Ok(session.facts().kernel.clone()));
     let slots = session.settings().slots().map_or(usize::MAX, Into::into);
     report.cpus = Some(session.facts().cpus.min(slots));
     let mount =
         checks::check_system(&mut session).and_then(|()| checks::try_command(&mut session, &["true"]));
-    if mount.is_ok() {
+    if mount.is_ok() && can_run_threads {
         report.native_job = Some(checks::try_native_job(&mut session));
     }
     report.mount = Some(mount);

@@ -17,6 +17,7 @@ use scifs_command::{CliError, Process, text};
 use scifs_control::exit::Exit;
 use scifs_control::options::{Options, UserIds};
 use scifs_control::tools::SELF_EXE;
+use scifs_processor::Processor;
 use scios::auth::Secret;
 use scios::limits::RDMA_LANE_LOCKED_BYTES;
 use scios::node::{FabricKind, NoHooks, Node, RoundTrips};
@@ -127,6 +128,7 @@ fn collect_facts() -> Result<Facts, String> {
         gid,
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         cpus: thread::available_parallelism().map_or(1, Into::into),
+        processor: Processor::of_this_machine().clone(),
         fuse: check_fuse(),
         file_size_limit: crate::check_file_size_limit(),
         addresses: cluster::addresses().map_err(|error| format!("cannot list its addresses: {error}"))?,

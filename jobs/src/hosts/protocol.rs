@@ -13,6 +13,7 @@ use std::time::Duration;
 use procfs::FromRead;
 use procfs::process::Status;
 use scifs_command::installed;
+use scifs_processor::Processor;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Address, Arrangement, Host, Key, Network};
@@ -30,6 +31,7 @@ pub(super) struct Facts {
     pub(super) gid: u32,
     pub(super) kernel: String,
     pub(super) cpus: usize,
+    pub(super) processor: Processor,
     pub(super) fuse: Result<(), String>,
     pub(super) file_size_limit: Result<(), String>,
     pub(super) addresses: Vec<Address>,

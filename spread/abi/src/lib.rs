@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 
+use scifs_processor::Common;
 use serde::{Deserialize, Serialize};
 
 pub const PAGE_BYTES: usize = 4096;
@@ -80,8 +81,10 @@ pub fn memory_file(job_file: &Path, suffix: &str) -> PathBuf {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The CPUs that each rank contributes.
+    /// The CPUs that each rank contributes. One whose processor does not fit has none.
     pub cpus: Vec<u32>,
+    /// What the processors of the others have in common, if they differ.
+    pub processor: Option<Common>,
     pub memory_bytes: u64,
     /// When the job started, in nanoseconds of `CLOCK_MONOTONIC`.
     pub started: i64,
@@ -139,6 +142,7 @@ pub struct Options {
     pub library: PathBuf,
     pub threads: Option<u32>,
     pub distribution: Distribution,
+    pub mixes_vendors: bool,
     pub prints_profile: bool,
     pub profile_json: Option<PathBuf>,
     /// The runtime directory of this host's node, in a job with `--hosts`. That of rank 0 has the roster.
@@ -232,7 +236,7 @@ pub struct Machine {
     pub has_own_openmp: AtomicBool,
     /// The user has set `OMP_NUM_THREADS`, and not a program that starts one worker for each CPU.
     pub has_thread_count: AtomicBool,
-    /// The threads of each rank, followed by zeros.
+    /// The threads of each rank. Some ranks may have none.
     pub threads: [AtomicU32; RANKS_MAX],
 }
 

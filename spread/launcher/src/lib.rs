@@ -60,6 +60,11 @@ pub struct Args {
     /// random-threads do that through shared memory, even with a single thread
     #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = parse_distribution)]
     distribute: Distribution,
+    /// Also run threads on processors of another vendor than that of rank 0. Approximate reciprocals and square
+    /// roots (rcpps, rsqrtps) and the x87 unit's trigonometry and logarithms then depend on where a thread happens
+    /// to be, so the last digits of results can vary, even within one run. Otherwise such machines give only memory
+    #[arg(long)]
+    mix_vendors: bool,
     /// End with a report on the standard error of rank 0: where the time went, and the data for which
     /// the threads contend
     #[arg(long)]
@@ -208,6 +213,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         library: find_part(installed::SPREAD_LIBRARY)?,
         threads: args.threads,
         distribution: args.distribute,
+        mixes_vendors: args.mix_vendors,
         prints_profile: args.profile,
         profile_json: None,
         hosts_dir: args.site.is_on_hosts().then(scifs_control::sockets::runtime_dir),

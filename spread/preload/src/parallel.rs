@@ -259,10 +259,16 @@ impl Pool {
         }
         self.seat.get_or_insert_with(|| {
             let ranks = if self.has_ranks { &ENVIRONMENT.ranks[..] } else { &[0] };
-            let groups: Vec<_> = ranks.iter().copied().cycle().take(size).collect();
-            for group in groups.iter().skip(self.workers.len() + 1) {
-                self.workers.push(Worker::spawn(self.has_ranks.then_some(*group)));
+            for rank in ranks.iter().cycle().take(size).skip(self.workers.len() + 1) {
+                self.workers.push(Worker::spawn(self.has_ranks.then_some(*rank)));
             }
+            // The groups have consecutive numbers, even if a rank has no threads.
+            let numbered = ranks.chunk_by(usize::eq).enumerate();
+            let groups: Vec<_> = numbered
+                .flat_map(|(group, threads)| threads.iter().map(move |_| group))
+                .cycle()
+                .take(size)
+                .collect();
             let team = Arc::new(Team::new(&groups));
             let seat = |number| Member::new(Arc::clone(&team), number, groups[number]);
             for (worker, number) in self.workers.iter().zip(1..size) {

@@ -82,10 +82,10 @@ pub(crate) struct Registers {
     pub(crate) rdi: usize,
     pub(crate) rsi: usize,
     rbp: usize,
-    rbx: usize,
+    pub(crate) rbx: usize,
     pub(crate) rdx: usize,
     pub(crate) rax: usize,
-    rcx: usize,
+    pub(crate) rcx: usize,
     pub(crate) rsp: usize,
     pub(crate) rip: usize,
     pub(crate) flags: usize,
@@ -164,6 +164,20 @@ impl Signal {
     /// Returns whether an access to `address` has failed. The instruction can then be repeated.
     pub(crate) fn is_page_fault(&self) -> bool {
         self.is_fault() && matches!(self.number, libc::SIGSEGV | libc::SIGBUS)
+    }
+
+    /// Returns whether the processor has refused an instruction for another reason than a page.
+    pub(crate) fn is_protection_fault(&self) -> bool {
+        self.number == libc::SIGSEGV && self.code == libc::SI_KERNEL
+    }
+
+    /// Returns whether the page of `address` was not executable, given the registers at the fault.
+    pub(crate) fn is_refused_fetch(&self, registers: &Registers) -> bool {
+        const INSTRUCTION_FETCH: usize = 1 << 4;
+        const SEGV_ACCERR: i32 = 2;
+        self.number == libc::SIGSEGV
+            && self.code == SEGV_ACCERR
+            && registers.fault[0] & INSTRUCTION_FETCH != 0
     }
 
     fn is_kick(&self) -> bool {
@@ -769,14 +783,6 @@ pub(crate) fn try_spawn_helper<T: Send + 'static>(
 pub(crate) fn auxiliary_value(key: u64) -> u64 {
     // SAFETY: the call takes no pointers.
     unsafe { libc::getauxval(key) }
-}
-
-/// Returns the kinds of registers that the kernel has enabled.
-pub(crate) fn enabled_registers() -> u32 {
-    let kinds: u32;
-    // SAFETY: `take_over` has checked that the processor has this instruction, which only reads a register.
-    unsafe { asm!("xgetbv", in("ecx") 0, out("eax") kinds, out("edx") _) };
-    kinds
 }
 
 pub(crate) fn thread_id() -> i32 {

@@ -23,6 +23,11 @@ pub(crate) fn contributed(settings: &Settings) -> u32 {
     settings.options.threads.unwrap_or_else(usable)
 }
 
+/// Returns the ranks that run threads, given the CPUs of each. The first is rank 0.
+pub(crate) fn working_ranks(cpus: &[u32]) -> Vec<usize> {
+    (0..cpus.len()).filter(|rank| cpus[*rank] > 0).collect()
+}
+
 /// Answers getcpu(2).
 pub(crate) fn getcpu(call: Call, number: u32) -> Result<()> {
     let [cpu, node, ..] = call.arguments;

@@ -11,11 +11,11 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{self, Shutdown};
 use rustix::process::{self, Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions};
 use scifs_channel::{GREETING_BYTES, Greeted};
+use scifs_processor::Processor;
 use scifs_spread_abi::Settings;
 
 use crate::broker::{Broker, Client};
 use crate::cpu::{self, Action};
-use crate::features::Processor;
 use crate::link::{Key, Link, Route};
 use crate::memory::budget;
 use crate::report::{self, OrFail};
@@ -67,7 +67,7 @@ pub(crate) fn serve(settings: &Settings) -> ! {
         }
     }
     // The workers inherit these.
-    Processor::of_this_rank();
+    Processor::of_this_machine();
     budget::open_gauge();
     foresight::share_facts_of_rank();
     let (broker, client) = Broker::new().or_fail("create a socket");

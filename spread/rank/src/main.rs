@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Rank 0 | `thread`, `process`, `moves`, `job`, `curfew`, `placement`, `profile`, `peer`, `peers`, `meetings`, `signals` |
 //! | Other ranks | `listener`, `broker`, `remote` |
-//! | Between ranks | `wire`, `link`, `futex`, `features`, `foresight` |
+//! | Between ranks | `wire`, `link`, `futex`, `processors`, `foresight` |
 //! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `robust`, `cpus`, `vdso` |
 //! | Any rank | `runners`, `samples`, `cpu`, `clocks`, `memory`, `report` |
 
@@ -22,7 +22,6 @@ mod cpu;
 mod cpus;
 mod curfew;
 mod elf;
-mod features;
 mod foresight;
 mod futex;
 mod job;
@@ -36,6 +35,7 @@ mod peer;
 mod peers;
 mod placement;
 mod process;
+mod processors;
 mod procfs;
 mod profile;
 mod remote;

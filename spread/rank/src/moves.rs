@@ -25,7 +25,7 @@ use crate::peer::{AttachError, Peer};
 use crate::process::Process;
 use crate::robust::RobustList;
 use crate::wire::{Activity, Hello, Order, Reply};
-use crate::{curfew, job, lock, procfs, report, runners};
+use crate::{cpus, curfew, job, lock, processors, procfs, report, runners};
 
 /// A process reviews its place at these intervals while it runs. Elsewhere, a review takes a round trip.
 const HOME_INTERVAL: i64 = SECOND / 50;
@@ -111,7 +111,8 @@ impl<'a> Residence<'a> {
 
 impl Moves {
     pub(crate) fn new(distribution: Distribution, cpus: Vec<u32>) -> Self {
-        let distribution = if cpus.len() == 1 { Distribution::Never } else { distribution };
+        let distribution =
+            if cpus::working_ranks(&cpus).len() == 1 { Distribution::Never } else { distribution };
         let now = clocks::now();
         let next_review = match distribution {
             Distribution::Auto | Distribution::Always => now + HOME_INTERVAL,
@@ -133,7 +134,7 @@ impl Moves {
             residents: 0.into(),
             is_moving: 0.into(),
             pins: 0.into(),
-            is_confined: false.into(),
+            is_confined: processors::has_run_unchecked_code().into(),
             is_called_home: false.into(),
             may_spread_threads: false.into(),
             calls: 0.into(),
@@ -197,6 +198,12 @@ impl Moves {
         lock(&self.reviewer).placement.release(job::table().loads(&self.cpus), seconds(clocks::now()));
     }
 
+    /// Works like [`Process::confine`] for a resident, which cannot move the process itself.
+    pub(crate) fn call_home_for_good(&self) {
+        self.is_confined.store(true, SeqCst);
+        self.is_called_home.store(true, SeqCst);
+    }
+
     /// Keeps the process on rank 0 for a while.
     fn hold(&self) {
         let now = clocks::now();
@@ -258,8 +265,8 @@ impl Process {
             && !curfew::has_begun()
             && !self.is_retired()
             && moves.pins.load(SeqCst) == 0;
-        let ranks: Vec<_> =
-            (0..moves.cpus.len()).filter(|rank| !job::presence(*rank).is_given_up()).collect();
+        let mut ranks = cpus::working_ranks(&moves.cpus);
+        ranks.retain(|rank| !job::presence(*rank).is_given_up());
         match moves.distribution {
             Distribution::Remote | Distribution::Random
                 if !can_move || now < lock(&moves.reviewer).held_until =>

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use scifs_channel::roster::{Presence, Roster};
+use scifs_processor::Processor;
 
 use crate::clocks::Readings;
 use crate::cpu::{self, Call};
 use crate::curfew::Anchor;
-use crate::features::Processor;
 use crate::link::{Key, Link, ROSTER_INTERVAL, Receiver, Route, Sender};
 use crate::wire::{Change, Description, Envelope, Hello, Order, Reply, Welcome};
 use crate::{job, lock, memory, report};
@@ -39,11 +39,6 @@ pub(crate) enum AttachError {
     Connect { rank: usize, problem: String },
     #[error("rank {rank} cannot take part: {problem}")]
     Refused { rank: usize, problem: String },
-    #[error(
-        "compared with that of rank 0, the processor of rank {rank} {difference}, so a thread could compute \
-         wrongly after a move; use machines of one kind"
-    )]
-    Processor { rank: usize, difference: String },
 }
 
 fn advice_on_connections() -> &'static str {
@@ -104,13 +99,15 @@ fn wake(sleeper: Option<Arc<AtomicU32>>) {
 }
 
 /// The machine of a worker; see [`Description`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Host {
     pub(crate) node: Option<u32>,
     pub(crate) cpus: u32,
     pub(crate) memory_bytes: usize,
     pub(crate) slack_bytes: i64,
     pub(crate) address: SocketAddr,
+    pub(crate) name: String,
+    pub(crate) processor: Processor,
 }
 
 #[derive(Debug)]
@@ -156,19 +153,16 @@ impl Peer {
         let welcome =
             link.trust().and_then(|()| link.sender.send(hello)).and_then(|()| link.receiver.receive());
         let welcome: Welcome = welcome.unwrap_or_else(|error| Err(error.to_string()));
-        let Description { node, cpus, memory_bytes, slack_bytes, processor } =
+        let Description { node, cpus, memory_bytes, slack_bytes, name, processor } =
             welcome.map_err(|problem| AttachError::Refused { rank, problem })?;
-        if let Some(difference) = processor.difference_from(Processor::of_this_rank()) {
-            return Err(AttachError::Processor { rank, difference });
-        }
-        Ok(Self::new(rank, Host { node, cpus, memory_bytes, slack_bytes, address }, link))
+        Ok(Self::new(rank, Host { node, cpus, memory_bytes, slack_bytes, address, name, processor }, link))
     }
 
     /// Connects to a worker that this one has forked.
     pub(crate) fn connect_to_child(&self, key: &Key, route: Route) -> Option<Self> {
         let (link, _) = Link::connect(self.rank, &[self.host.address], key, route).ok()?;
         link.trust().ok()?;
-        Some(Self::new(self.rank, self.host, link))
+        Some(Self::new(self.rank, self.host.clone(), link))
     }
 
     fn new(rank: usize, host: Host, link: Link) -> Self {

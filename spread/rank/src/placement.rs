@@ -24,7 +24,7 @@ use crate::robust::RobustList;
 use crate::runners::{self, ENDED, Usage};
 use crate::space::Space;
 use crate::wire::{Order, Reply};
-use crate::{lock, memory};
+use crate::{cpus, lock, memory};
 
 const INTERVAL: Duration = Duration::from_millis(20);
 const RANDOM_INTERVAL: Duration = Duration::from_millis(2);
@@ -96,7 +96,8 @@ pub(crate) struct Seats {
 
 impl Seats {
     pub(crate) fn new(distribution: Distribution, cpus: &[u32]) -> Self {
-        let distribution = if cpus.len() == 1 { Distribution::Never } else { distribution };
+        let distribution =
+            if cpus::working_ranks(cpus).len() == 1 { Distribution::Never } else { distribution };
         Self {
             distribution,
             cpus: cpus.into(),
@@ -145,7 +146,8 @@ impl Seats {
             for seat in seats.values() {
                 threads[seat.destination()] += 1;
             }
-            let emptiest = (first..self.cpus.len()).min_by_key(|rank| threads[*rank] / self.cpus[*rank]);
+            let ranks = cpus::working_ranks(&self.cpus).into_iter().filter(|rank| *rank >= first);
+            let emptiest = ranks.min_by_key(|rank| threads[*rank] / self.cpus[*rank]);
             rank = emptiest.unwrap_or(0);
         }
         seat.send_to(rank);
@@ -159,7 +161,7 @@ impl Seats {
         match self.distribution {
             _ if !self.is_spreading.load(SeqCst) => None,
             Distribution::Always | Distribution::Random | Distribution::RandomThreads => Some(0),
-            Distribution::Remote | Distribution::RemoteThreads => Some(1),
+            Distribution::Remote | Distribution::RemoteThreads => Some(cpus::working_ranks(&self.cpus)[1]),
             Distribution::Auto | Distribution::Never => None,
         }
     }
@@ -301,7 +303,7 @@ impl Placer {
         }
         let moves = match seats.distribution {
             Distribution::Auto if may_leave(process) => review.moves,
-            _ if seats.is_random() => random_moves(&interval, seats.cpus.len()),
+            _ if seats.is_random() => random_moves(&interval, &cpus::working_ranks(&seats.cpus)),
             _ => Vec::new(),
         };
         if memory::board().is_spread.load(SeqCst) {
@@ -424,8 +426,10 @@ fn phase(now: i64) -> Phase {
     if running.max(usual) >= LONG_CALL_NANOS { 1 + region } else { 0 }
 }
 
-fn random_moves(interval: &Interval, size: usize) -> Vec<Move> {
+fn random_moves(interval: &Interval, ranks: &[usize]) -> Vec<Move> {
     let random = RandomState::new();
     let threads = interval.threads.iter().map(|sample| sample.thread);
-    threads.map(|thread| Move { thread, rank: random.hash_one(thread) as usize % size }).collect()
+    threads
+        .map(|thread| Move { thread, rank: ranks[random.hash_one(thread) as usize % ranks.len()] })
+        .collect()
 }

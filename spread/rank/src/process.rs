@@ -24,7 +24,7 @@ use crate::peers::{self, Peers};
 use crate::placement::{self, Placer, Seats};
 use crate::report::{self, OrFail};
 use crate::space::Space;
-use crate::{curfew, job, lock};
+use crate::{curfew, job, lock, processors};
 
 /// The placer is locked before the seats and the space, and those before anything in the peers.
 #[derive(Debug)]
@@ -93,16 +93,18 @@ pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
         for peer in attached.iter() {
             settings.endpoints[peer.rank] = vec![peer.host.address];
         }
-        let cpus =
-            [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.host.cpus)).collect();
         if let Some(descriptors) = descriptors {
+            let (cpus, processor) = processors::choose_ranks(settings, &attached);
             let stderr = report::stderr_identity();
-            settings.cluster = Some(Cluster { cpus, memory_bytes, started, descriptors, stderr });
+            settings.cluster = Some(Cluster { cpus, processor, memory_bytes, started, descriptors, stderr });
         }
         if let Some(roster) = job::roster() {
             roster.declare_hosts_dispensable().or_fail("write the roster");
         }
         peers = Some(attached);
+    }
+    if let Some(common) = &cluster(settings).processor {
+        processors::show(common);
     }
     let machine = &memory::board().machine;
     machine.memory_bytes.store(memory_bytes as usize, SeqCst);
@@ -241,6 +243,9 @@ impl Process {
         if self.is_forked || (self.peers().is_none() && job::table().is_retired.load(SeqCst)) {
             return None;
         }
+        if processors::has_run_unchecked_code() {
+            return None;
+        }
         if self.is_retired() {
             // The child of a vfork has changed its privileges in this memory, and could not leave the ranks.
             self.leave_ranks();
@@ -348,7 +353,7 @@ impl Process {
     }
 
     /// Brings all threads back for good, and ends the workers.
-    fn leave_ranks(&self) {
+    pub(crate) fn leave_ranks(&self) {
         let Some(peers) = self.peers() else { return };
         // Several threads may call this, and none may continue before it is done.
         let mut watcher = lock(&self.watcher);

@@ -19,6 +19,8 @@ use crate::{report, vdso};
 
 /// The name of the memfd from which a writable executable is mapped.
 pub(crate) const EXECUTABLE_COPY: &str = "scifs-spread-executable";
+/// The name of a memfd with pages of code in which CPUID is replaced.
+pub(crate) const PATCH: &str = "scifs-spread-patch";
 
 /// The file systems whose files only this kernel can change, and only through their own inodes.
 pub(crate) const LOCAL_FILE_SYSTEMS: [i64; 5] = [
@@ -172,7 +174,7 @@ pub(crate) fn open_maps(regions: impl Fn(Range<usize>) -> Vec<Region>) -> io::Re
     let mut text = String::new();
     for KernelMapping { addresses, is_anonymous, line, .. } in mappings()? {
         let start = addresses.start;
-        let is_unnamed = is_anonymous || line.contains(EXECUTABLE_COPY);
+        let is_unnamed = is_anonymous || line.contains(EXECUTABLE_COPY) || line.contains(PATCH);
         if memory::is_on_cluster(start) || (is_unnamed && memory::is_shareable(start)) {
             let permissions = line.split(' ').nth(1).unwrap_or_default();
             for Region { addresses: Range { start, end }, name, offset } in regions(addresses) {

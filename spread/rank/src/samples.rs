@@ -88,7 +88,8 @@ impl Access {
     }
 }
 
-fn operand_address(context: &Context) -> Option<usize> {
+/// Returns the address of the memory that the next instruction accesses.
+pub(crate) fn operand_address(context: &Context) -> Option<usize> {
     let instruction = decode(context.registers.rip as u64);
     if matches!(instruction.mnemonic(), Mnemonic::Lea | Mnemonic::Nop) {
         return None;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::ops::Range;
 
+use scifs_processor::Processor;
 use scifs_spread_policy::ThreadId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::clocks::Readings;
 use crate::cpu::{Context, Signal};
-use crate::features::Processor;
 use crate::foresight::{Feedback, Foresight};
 use crate::futex::Wake;
 use crate::link::Route;
@@ -42,6 +42,8 @@ pub(crate) struct Description {
     pub(crate) memory_bytes: usize,
     /// How much of it a process that is away may take now.
     pub(crate) slack_bytes: i64,
+    /// The name of the machine.
+    pub(crate) name: String,
     pub(crate) processor: Processor,
 }
 

@@ -23,14 +23,19 @@ pub(crate) enum Accelerator {
 
 impl Accelerator {
     /// Returns the QEMU arguments that select this accelerator.
-    pub(crate) fn arguments(self) -> [&'static str; 4] {
+    pub(crate) fn arguments(self) -> [String; 4] {
         match self {
-            Accelerator::Kvm => ["-accel", "kvm", "-cpu", "host"],
-            // Five-level paging is slow to emulate. QEMU also advertises fast string instructions (ERMS,
-            // FSRM) but emulates them bytewise, which makes large copies ten times slower.
-            Accelerator::Tcg => ["-accel", "tcg,thread=multi", "-cpu", "max,la57=off,erms=off,fsrm=off"],
+            Accelerator::Kvm => ["-accel", "kvm", "-cpu", "host"].map(Into::into),
+            Accelerator::Tcg => emulation_arguments("max"),
         }
     }
+}
+
+/// Returns the QEMU arguments that emulate a processor. KVM would execute instructions that the model lacks.
+pub(super) fn emulation_arguments(model: &str) -> [String; 4] {
+    // Five-level paging is slow to emulate. QEMU also advertises fast string instructions (ERMS, FSRM) but
+    // emulates them bytewise, which makes large copies ten times slower.
+    ["-accel", "tcg,thread=multi", "-cpu", &format!("{model},la57=off,erms=off,fsrm=off")].map(Into::into)
 }
 
 /// Returns the accelerator to use, caching the result in `dir/accelerator`.

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use super::{Image, Options};
+use super::{Image, Options, accel};
 use crate::error::{Context, Error};
 
 pub(super) const QEMU: &str = "qemu-system-x86_64";
@@ -65,7 +65,10 @@ impl Machine {
         let console_log = run_dir.join(format!("node{node}.console"));
         let qemu_log = run_dir.join(format!("node{node}.qemu"));
         let mut qemu = command();
-        qemu.args(image.accelerator.arguments());
+        match options.processors.get(node) {
+            Some(model) => qemu.args(accel::emulation_arguments(model)),
+            None => qemu.args(image.accelerator.arguments()),
+        };
         qemu.args(["-m", &options.memory.to_string(), "-smp", &options.cpus.to_string()]);
         boot_arguments(&mut qemu, &image.vmlinux, &image.initramfs, "");
         console_arguments(&mut qemu, &console_log);

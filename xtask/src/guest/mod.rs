@@ -58,6 +58,9 @@ pub(crate) struct Options {
     /// CPUs per guest; polling needs several, but emulated cross-CPU wakeups are slow
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
     pub(crate) cpus: u8,
+    /// Emulate this processor, in the syntax of QEMU's -cpu; repeat the option for the second guest
+    #[arg(long = "processor", value_name = "MODEL")]
+    pub(crate) processors: Vec<String>,
     /// Boot the kernel of this Debian release, for example trixie [default: the host's release]
     #[arg(long, value_name = "SUITE", value_parser = suite)]
     pub(crate) debian: Option<String>,
@@ -78,6 +81,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return Err(Error::Usage(
             "--wire applies only to a single guest; leave out --wire or --nodes 2".into(),
         ));
+    }
+    if ![0, options.nodes.into()].contains(&options.processors.len()) {
+        return Err(Error::Usage("give --processor once for each guest, or not at all".into()));
     }
     let image = prepare(options.debian.as_deref())?;
     let out = match &options.out {

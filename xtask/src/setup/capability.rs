@@ -60,6 +60,8 @@ pub(crate) enum Capability {
     Mpi,
     /// Build and run the programs that test scifs spread
     Spread,
+    /// Run programs that choose their code by CPUID on guests with different processors
+    Processors,
     /// Measure the speed-up of native applications
     Applications,
     /// Run third-party file system tests
@@ -157,6 +159,13 @@ impl Capability {
                 MUSCLE,
                 XZ,
                 ZSTD,
+            ],
+            // The usual build of OpenBLAS would replace the BLAS of all programs on this machine.
+            Self::Processors => &[
+                CC,
+                LIBC,
+                Need(Library("libopenblas64.so.0"), "libopenblas64-0-pthread"),
+                Need(File("/usr/include/x264.h"), "libx264-dev"),
             ],
             Self::Applications => &[
                 Need(Program("bwa"), "bwa"),

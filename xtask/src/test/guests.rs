@@ -95,6 +95,23 @@ pub(super) fn hosts(runner: &Runner) -> Result<(), Error> {
     )
 }
 
+pub(super) fn processors(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Processors])?;
+    let models = ["--processor=Haswell-v4", "--processor=Icelake-Server-v2,mpx=on"];
+    // On Debian 12's kernel, the guests would also take the pages of the code away from each other.
+    let mut guests = in_guest(&[&["--nodes=2", "--debian", BARRIER_RELEASE], &models[..]].concat());
+    guests.arg("tests/guest/processors.sh").arg(scifs_program());
+    for (name, libraries) in
+        [("processors", [].as_slice()), ("dispatch", &["-l:libopenblas64.so.0", "-lx264", "-lm"])]
+    {
+        let program = paths::debug().join(name);
+        let source = paths::workspace().join(format!("spread/tests/{name}.c"));
+        output_of(Command::new("cc").args(["-O1", "-o"]).args([&program, &source]).args(libraries))?;
+        guests.arg(program);
+    }
+    runner.count(&mut guests)
+}
+
 pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
     let race = compile_huge_folio_race()?;
     let mut guest = in_guest(&["--cpus", "2", "--debian", BARRIER_RELEASE, "--wire", "none"]);

@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::{Args, Check, Outcome, Status};
 
-const COLUMNS: [&str; 9] =
-    ["host", "cpus", "system", "fuse", "spread", "java", "network", "round trip", "rate"];
+const COLUMNS: [&str; 10] =
+    ["host", "cpus", "system", "fuse", "spread", "processor", "java", "network", "round trip", "rate"];
 const EVERY_JOB: &str = "every job";
 
 #[derive(Serialize)]
@@ -37,6 +37,8 @@ impl Row {
         );
         add("fuse", EVERY_JOB, true, report.mount.map(passed));
         add("spread", "scifs spread", require.contains(&Check::Userfaultfd), report.native_job.map(passed));
+        let threads = "the threads of scifs spread, which uses only the memory of this host otherwise";
+        add("processor", threads, false, report.processor.map(passed));
         add(
             "java",
             "scifs java",

@@ -138,7 +138,7 @@ impl Heap {
     fn new() -> Self {
         let board = sys::board();
         let threads = board.machine.threads.iter().map(|count| count.load(Relaxed) as usize);
-        let has_several_ranks = threads.clone().nth(1) != Some(0);
+        let has_several_ranks = threads.clone().skip(1).any(|count| count > 0);
         let number = THREADS.fetch_add(1, SeqCst) + 1;
         let forks = FORKS.load(SeqCst);
         let large_spare_bytes_max =

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use carrier::{Carrier, Departure, Setting};
 use memory::Memory;
+use scifs_processor::Processor;
 use scifs_spread_abi::{PAGE_BYTES, Settings, memory_file};
 use scifs_spread_policy::ThreadId;
 use serde_bytes::ByteBuf;
@@ -20,7 +21,6 @@ use serde_bytes::ByteBuf;
 use crate::broker::{Client, Lifeline};
 use crate::clocks::{self, Follower};
 use crate::cpu::{self, Action};
-use crate::features::Processor;
 use crate::futex::Table;
 use crate::link::{Key, Link, Receiver, Route, Sender};
 use crate::memory::{self as program, ClusterFile, FileError, budget};
@@ -51,8 +51,12 @@ pub(crate) fn serve(
     broker: &Client,
     key: &Key,
 ) -> io::Result<()> {
-    cpu::take_over();
-    vdso::map();
+    let processor = Processor::of_this_machine().clone();
+    // Otherwise rank 0 sends no threads.
+    if processor.check_alone().is_ok() {
+        cpu::take_over();
+        vdso::map();
+    }
     if let Hello::Attach { name, .. } | Hello::Host { name, .. } = &hello {
         rustix::thread::set_name(name)?;
     }
@@ -72,12 +76,12 @@ pub(crate) fn serve(
         Ok(prepared) => prepared,
         Err(problem) => return link.sender.send(&Welcome::Err(problem)),
     };
-    let processor = Processor::of_this_rank().clone();
+    let name = rustix::system::uname().nodename().to_string_lossy().into();
     let machine = rustix::system::sysinfo();
     let memory_bytes = machine.totalram as usize * machine.mem_unit as usize;
     let slack_bytes = budget::slack_of_host();
     let description =
-        Description { node, cpus: cpus::contributed(settings), memory_bytes, slack_bytes, processor };
+        Description { node, cpus: cpus::contributed(settings), memory_bytes, slack_bytes, name, processor };
     link.sender.send(&Welcome::Ok(description))?;
     link.trust()?;
     let mut worker = Worker {

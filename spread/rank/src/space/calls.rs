@@ -179,7 +179,7 @@ impl Space {
                 range if range.is_empty() || range.end > ADDRESSES_END => Err(Errno::INVAL),
                 range => self.unmap(range).map(done),
             },
-            libc::SYS_mremap => self.remap(call),
+            libc::SYS_mremap => self.remap_with_unchecked_code(call),
             libc::SYS_mprotect => self.change_protection(call).map(done),
             libc::SYS_madvise => self.advise(call, pages(address, bytes, Errno::INVAL)?).map(done),
             libc::SYS_msync => {
@@ -223,6 +223,7 @@ impl Space {
         }
         mapping.bytes = pages(0, mapping.bytes, Errno::NOMEM)?.end;
         let start = if mapping.is_fixed() { self.map_fixed(mapping)? } else { self.map_anywhere(mapping)? };
+        self.check_code(mapping.at(start))?;
         if mapping.has(libc::MAP_STACK) {
             self.thread_stacks.insert(start..start + mapping.bytes);
         }
@@ -282,10 +283,16 @@ impl Space {
     }
 
     pub(super) fn map_zeros(&mut self, range: Range<usize>, protection: i32) -> Result<()> {
+        let protection = self.unchecked.restrict(range.clone(), protection);
         self.map_in_window(range.clone(), Mapping::anonymous(range.len(), protection), 0).map(drop)
     }
 
-    fn map_in_window(&mut self, range: Range<usize>, mapping: Mapping, file_bytes: usize) -> Result<usize> {
+    pub(super) fn map_in_window(
+        &mut self,
+        range: Range<usize>,
+        mapping: Mapping,
+        file_bytes: usize,
+    ) -> Result<usize> {
         if mapping.has(libc::MAP_GROWSDOWN) {
             report::warn("MAP_GROWSDOWN has no effect; map a stack with its full size");
         }
@@ -360,6 +367,7 @@ impl Space {
                 _ => change_real(&part, || make_for(unmap, &part))?,
             }
             self.modules.remove(part.clone());
+            self.unchecked.forget(part.clone());
             self.thread_stacks.remove(part.clone());
             self.layout.release(part);
         }
@@ -388,7 +396,7 @@ impl Space {
                 Area::Window => {
                     let mapped = self.layout.mapped(&part).into_iter().next();
                     let mapped = mapped.filter(|mapped| mapped.start == part.start).ok_or(Errno::NOMEM)?;
-                    super::protect(&mut self.pages, mapped.clone(), protection)?;
+                    self.protect_unchecked(mapped.clone(), protection)?;
                     if mapped != part {
                         return Err(Errno::NOMEM);
                     }
@@ -440,7 +448,18 @@ impl Space {
         self.for_mapped_parts(call, range, |pages, part| pages.advise(part, advice))
     }
 
-    /// Performs mremap(2).
+    /// Performs mremap(2), whose range has one protection, and so is unchecked as a whole or not at all.
+    fn remap_with_unchecked_code(&mut self, call: Call) -> Result<usize> {
+        let [address, old_bytes, new_bytes, flags, ..] = call.arguments;
+        let protection = self.unchecked.protection_at(address);
+        let start = self.remap(call)?;
+        if old_bytes > 0 && flags as i32 & libc::MREMAP_DONTUNMAP == 0 {
+            self.unchecked.forget(pages(address, old_bytes, Errno::INVAL)?);
+        }
+        self.unchecked.record(pages(start, new_bytes, Errno::INVAL)?, protection);
+        Ok(start)
+    }
+
     fn remap(&mut self, call: Call) -> Result<usize> {
         let [address, old_bytes, new_bytes, flags, target, _] = call.arguments;
         let has = |flag: i32| flags & flag as usize != 0;

@@ -6,6 +6,8 @@
 //! ranks.
 
 mod calls;
+mod code;
+mod cpuid;
 mod executable;
 mod layout;
 mod openmp;
@@ -16,6 +18,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(crate) use calls::Mapping;
+use code::Unchecked;
 use executable::WritableExecutable;
 use layout::{Area, Layout, areas};
 use openmp::Replacement;
@@ -80,6 +83,7 @@ pub(crate) struct Space {
     pub(crate) lineage: Lineage,
     executable: WritableExecutable,
     modules: RangeMap<usize, Module>,
+    unchecked: Unchecked,
     openmp: Replacement,
     /// The main thread's stack, and the lowest address to which it can grow.
     stack: Range<usize>,
@@ -102,6 +106,7 @@ impl Space {
             lineage: Lineage::new(),
             executable: WritableExecutable::new(executable),
             modules: RangeMap::new(),
+            unchecked: Unchecked::default(),
             openmp: Replacement::new(library),
             stack: 0..0,
             stack_floor: 0,
@@ -198,6 +203,10 @@ impl Space {
         } else {
             format!("{address:#x}")
         }
+    }
+
+    pub(crate) fn module_at(&self, address: usize) -> Option<PathBuf> {
+        self.modules.get(&address).map(|module| module.path.clone())
     }
 
     fn symbol_at(&self, address: usize) -> Option<String> {

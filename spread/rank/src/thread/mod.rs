@@ -5,6 +5,7 @@ mod away;
 mod dispatch;
 mod execute;
 mod pause;
+mod processor;
 mod spawn;
 mod sync;
 mod times;
@@ -241,7 +242,7 @@ impl Thread {
     }
 
     /// Lets a carrier run the thread until it needs rank 0, or until it is recalled. A thread that sleeps returns
-    /// only for an urgent reason or a signal. Returns `None` if a signal has arrived already.
+    /// only for an urgent reason or a signal. Returns `None` if it cannot leave, as after a signal.
     fn visit(
         &mut self,
         peer: &Peer,
@@ -252,6 +253,9 @@ impl Thread {
         // A signal that ended the child of a vfork in the middle of this would take its parent's link with it.
         let is_shielded = self.seat.is_none();
         if is_shielded { cpu::block_signals() } else { cpu::accept_signals(self.signals.mask) }.ok()?;
+        if !self.adapt_to(peer) {
+            return None;
+        }
         let thread = self.id();
         let cpu = self.process.cpus.current(thread, peer.rank);
         let departed = clocks::now();
@@ -276,6 +280,7 @@ impl Thread {
         cpu::count_as_active(round_trip);
         job::table().note_round_trip(round_trip);
         self.context = std::mem::take(&mut arrival.context);
+        self.adapt_from(peer, &mut arrival);
         if let Some(seat) = &self.seat {
             seat.remote_nanos.fetch_add(arrival.cpu_nanos, SeqCst);
         }
@@ -287,6 +292,9 @@ impl Thread {
     }
 
     fn on_fault(&mut self, signal: Signal) {
+        if self.conceal_fault(&signal) {
+            return;
+        }
         if self.place != 0
             && signal.is_fault()
             && signal.number == libc::SIGSEGV

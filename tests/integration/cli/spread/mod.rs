@@ -5,6 +5,7 @@ mod hosts;
 mod paging;
 mod private;
 mod processes;
+mod processors;
 mod threads;
 
 use std::io::Write;
