@@ -27,7 +27,7 @@ use scifs_command::text::printable;
 use scifs_command::{CliError, CommandError, print};
 use scifs_control::exit::Exit;
 
-/// Watch your job's hosts, or a cluster's nodes, hot files and locks
+/// Watch your job's hosts, or a cluster's nodes and locks
 ///
 /// For a job, shows each host's busy CPUs, programs, memory and traffic, and whether the job gains from them.
 /// This works on any of its hosts.

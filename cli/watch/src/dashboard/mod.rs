@@ -25,7 +25,7 @@ use scifs_control::exit::Exit;
 use scifs_control::http::{self, HttpServer};
 use scifs_control::reports::browse::Selection;
 
-/// Serve a web page with your job's hosts, or a cluster's traffic and pages
+/// Serve a web page that shows your job or a cluster
 ///
 /// Prints a URL and runs until it is interrupted. The page is read-only, is served only on 127.0.0.1, and
 /// loads nothing from the network. Anyone on this machine who knows the URL sees your job, or the names of
