@@ -176,7 +176,7 @@ def test_a_restartable_job_survives_the_loss_of_a_host(hosts):
     run = f"scifs run {HOSTS} --state job --hold-output"
     job = hosts.start(f"{run} -- sh -c '{script}'")
     assert job.stdout.readline().startswith("step 10: heat 13872.60"), job.stderr.read()
-    os.kill(hosts.pid(1, "/home/alice/.cache/scifs"), signal.SIGKILL)
+    os.kill(hosts.pid(1, "scifs host-helper"), signal.SIGKILL)
     output, errors = hosts.finish(job, 0)
     assert "step 10" not in output and "result: 18250.79" in output
     assert "lost the connection to h1" in errors
@@ -209,7 +209,7 @@ def test_killing_the_launcher_leaves_nothing(hosts):
 @pytest.mark.parametrize(
     ("host", "victim"),
     [
-        (1, "/home/alice/.cache/scifs"),
+        (1, "scifs host-helper"),
         (1, "scifs host-helper --supervisor"),
         (0, "scifs host-helper --supervisor"),
         (1, "./team"),

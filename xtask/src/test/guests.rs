@@ -109,7 +109,7 @@ pub(super) fn processors(runner: &Runner) -> Result<(), Error> {
         output_of(Command::new("cc").args(["-O1", "-o"]).args([&program, &source]).args(libraries))?;
         guests.arg(program);
     }
-    runner.count(&mut guests)
+    runner.count(&guests)
 }
 
 pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {

@@ -286,7 +286,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fabric conformance over soft-RoCE with packet loss"),
     suite("verbs/hosts", Remainder, Busy, 140, Programs(guests::hosts))
         .about("jobs with --hosts work on Debian 12's kernel, and choose soft-RoCE by themselves"),
-    suite("processors", Remainder, Busy, 280, Programs(guests::processors))
+    suite("processors", Remainder, Busy, 250, Programs(guests::processors))
         .about("glibc, OpenBLAS and x264 on two guests with different processors, in both orders"),
     suite("verbs/apps", Remainder, Busy, 180, Programs(guests::apps))
         .about("ten C programs and a Java job on two nodes over soft-RoCE"),
