@@ -3,7 +3,9 @@
 
 use std::process::{Command, Stdio};
 
-use scifs_harness::{CLOSED_PORT, ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted};
+use scifs_harness::{
+    CLOSED_PORT, ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted, scifs_program,
+};
 
 const USAGE: i32 = 1;
 const FAILED: i32 = 32;
@@ -20,6 +22,17 @@ fn assert_fails(sandbox: &Sandbox, arguments: &[&str], exit: i32, expected: &[&s
         !stderr.contains("panicked") && stderr.trim_end().lines().count() == 1,
         "{arguments:?}: {stderr}"
     );
+}
+
+#[test]
+fn status_without_a_node_or_a_job_says_how_to_mount() {
+    let sandbox = Sandbox::new("no-node");
+    // The mount table would show the jobs and the shared mounts of other tests.
+    let script = r#"mount -t tmpfs none /proc && exec "$0" status"#;
+    let mut command = sandbox.external("unshare");
+    let output = command.args(["--mount", "sh", "-c", script]).arg(scifs_program()).output().unwrap();
+    assert_eq!(output.status.code(), Some(USAGE), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("scifs MOUNTPOINT"), "{output:?}");
 }
 
 #[test]
@@ -42,7 +55,6 @@ fn usage_errors_are_reported_before_mounting() {
     assert_fails(&sandbox, &["create", &file, "--size", "lots"], USAGE, &["lots", "--size 512M"]);
     assert_fails(&sandbox, &["create", &file, "--size", "1T", "--address", "x"], USAGE, &["--address"]);
     assert_fails(&sandbox, &["status", &mountpoint], USAGE, &[&mountpoint]);
-    assert_fails(&sandbox, &["status"], USAGE, &["scifs MOUNTPOINT"]);
     assert_fails(&sandbox, &["dev", "down", &mountpoint], USAGE, &["scifs dev up"]);
     assert_fails(&sandbox, &["dev", "up", "--nodes", "0", &mountpoint], USAGE, &["from 1 to"]);
     assert_fails(&sandbox, &["dev", "up", &mountpoint, "-o", "ro,name=x"], USAGE, &["name="]);
