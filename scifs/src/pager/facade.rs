@@ -21,7 +21,7 @@ use super::metrics::Metrics;
 use super::mutation::{Mutated, Mutation};
 use super::patience::Patience;
 use super::query::{CapacityReporter, Queries};
-use super::reclaim::{Reclaimer, RollCall};
+use super::reclaim::Reclaimer;
 use super::replicas::ReplicaPages;
 use super::request::{Release, WriteGate};
 use super::service::PagerService;
@@ -116,9 +116,8 @@ impl Pager {
         let dispatcher =
             Dispatcher::start(&shards, &peers, membership, &admission, &cache_revoker, process_revoker);
         let patience = Patience::new(isolation_timeout);
-        let roll_call = RollCall::new(&peers, patience.for_members());
         let reclaimer =
-            Reclaimer::new(&queue, &shards, &dispatcher, &admission, &files, &free, roll_call).start();
+            Reclaimer::new(&queue, &shards, &dispatcher, &admission, &files, &free, patience).start();
         let gate = Arc::new(LeaseGate::new(membership, clock, isolation_timeout));
         let lifecycle = Arc::new(Lifecycle::new(&gate, &dispatcher, &peers, &queue, &cache, &engine_config));
         let io = Arc::new(PageIo::new(&gate, &dispatcher, &admission, &cache_revoker, memory));

@@ -238,10 +238,6 @@ pub(super) const HOLE_CHECK_DELAY: Duration = Duration::from_millis(250);
 /// cluster is slow and not full.
 pub(super) const MEMBER_WAIT_MIN: Duration = Duration::from_secs(30);
 
-/// A node that seems to have nowhere to put its pages asks the members with room at this interval. One that has not
-/// answered for two intervals is silent, which is no reason to fail a request either.
-pub(super) const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -274,7 +274,7 @@ impl Peers {
         dialed
     }
 
-    pub(crate) fn dial_member(&self, node: NodeId) {
+    fn dial_member(&self, node: NodeId) {
         if let Some(member) = self.member(node)
             && member.main().should_dial(self.now(), REDIAL_INTERVAL, true)
         {

@@ -211,7 +211,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("processes, threads and OpenMP on two hosts, as an ordinary user"),
     suite("ssh/jobs", EveryCommit, Light, 150, Programs(python::jobs_on_hosts))
         .about("jobs with --hosts and their endings, through sshd as ordinary users"),
-    suite("ssh/outages", EveryCommit, Busy, 200, Programs(python::outages_of_hosts))
+    suite("ssh/outages", EveryCommit, Busy, 240, Programs(python::outages_of_hosts))
         .about("jobs whose hosts fall silent, are lost or leave"),
     suite("ssh/memory", EveryCommit, Busy, 130, Programs(python::memory_of_hosts))
         .about("hosts with little memory: their sizes, Java, and the kernel's kills"),

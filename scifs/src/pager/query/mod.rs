@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::capacity::{Capacity, Usage};
-pub(super) use self::capacity::{CapacityQuery, CapacityReporter, PageScan};
+pub(super) use self::capacity::{CapacityReporter, PageScan};
 pub use self::damage::Damage;
 pub(super) use self::directory::DirectoryQuery;
 pub(super) use self::hot::HotQuery;

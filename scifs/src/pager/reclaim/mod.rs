@@ -10,7 +10,6 @@ mod ack_requests;
 mod clock;
 mod exchange;
 mod pass;
-mod roll_call;
 mod spills;
 mod transfers;
 
@@ -26,20 +25,20 @@ use self::ack_requests::AckRequests;
 use self::clock::Clock;
 use self::exchange::Exchange;
 use self::pass::{Demand, Pass};
-pub(super) use self::roll_call::RollCall;
 use self::spills::Spills;
 use self::transfers::Transfers;
 use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
 use super::file::{FileTable, Run};
 use super::limits::{
-    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, ROLL_CALL_INTERVAL, SHARDS, SPARE_FRAMES_MAX,
-    SPARE_FRAMES_STEP, URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
+    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
+    URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
 use super::memory::watermarks::{
     high_watermark, is_exhausted, low_watermark, only_reserve_left, read_reserve,
 };
 use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue, Waiters};
+use super::patience::Patience;
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
 use crate::expiry;
 
@@ -50,7 +49,7 @@ pub(super) struct Reclaimer {
     admission: Arc<Admission>,
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
-    roll_call: RollCall,
+    patience: Patience,
     state: Mutex<State>,
     /// The start of the latest passes in which no page was on its way to a member or a disk with room.
     full_since: Mutex<Option<Nanos>>,
@@ -73,7 +72,7 @@ impl Reclaimer {
         admission: &Arc<Admission>,
         files: &Arc<FileTable>,
         free: &Arc<FreeMemory>,
-        roll_call: RollCall,
+        patience: Patience,
     ) -> Self {
         Self {
             queue: Arc::clone(queue),
@@ -82,7 +81,7 @@ impl Reclaimer {
             admission: Arc::clone(admission),
             files: Arc::clone(files),
             free: Arc::clone(free),
-            roll_call,
+            patience,
             state: Mutex::default(),
             full_since: Mutex::default(),
         }
@@ -130,7 +129,7 @@ impl Reclaimer {
         let start = Nanos::monotonic();
         while is_exhausted(self.files.memory()) {
             let waited = start.elapsed();
-            if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= self.roll_call.patience {
+            if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= self.patience.for_members() {
                 expiry::MEMORY.count();
                 return Err(PagerError::Full);
             }
@@ -165,7 +164,7 @@ impl Reclaimer {
             }
         }
         let full_for = self.full_for();
-        self.reject_parked(|parked| parked.has_timed_out(progress, full_for, self.roll_call.patience));
+        self.reject_parked(|parked| parked.has_timed_out(progress, full_for, self.patience.for_members()));
     }
 
     fn full_for(&self) -> Duration {
@@ -229,9 +228,7 @@ impl Reclaimer {
         };
         let progressed = pass.run();
         let has_spilled = memory.spill_status().used_bytes > spill.used_bytes;
-        let is_making_room =
-            has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0));
-        if is_making_room || self.is_waiting_for_silent_member(waiters) {
+        if has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0)) {
             *self.full_since.lock() = None;
         } else {
             self.full_since.lock().get_or_insert_with(Nanos::monotonic);
@@ -244,13 +241,6 @@ impl Reclaimer {
         }
         self.queue.end_pass(!transfers.is_idle(), is_stuck && demand.pages > 0);
         progressed || !is_stuck
-    }
-
-    fn is_waiting_for_silent_member(&self, waiters: Waiters) -> bool {
-        let may_time_out = waiters.requests || is_exhausted(self.files.memory());
-        may_time_out
-            && self.full_for() >= ROLL_CALL_INTERVAL
-            && self.roll_call.finds_silent_member(&self.free)
     }
 
     /// Counts the pages of an eviction that have neither left nor been mapped again.
