@@ -165,11 +165,29 @@ impl Hosts {
     /// Checks that rank 0 exits with `code`, and that the job leaves nothing behind.
     #[track_caller]
     pub(super) fn finish(&self, [mut first, mut second]: [ChildGuard; 2], code: i32) -> Printed {
+        self.follow_scenarios(&mut first);
         assert_eq!(first.wait_for_exit(), Some(code));
         let other = second.wait_for_exit();
         assert!(code != 0 || other == Some(0), "rank 1 exited with {other:?}");
         self.assert_nothing_is_left();
         Printed { stdout: self.read("stdout0.log"), stderr: self.read("stderr0.log") }
+    }
+
+    /// Waits until rank 0 has exited. The timeout applies to each scenario, because a busy machine can take that long
+    /// for some dozens of them.
+    #[track_caller]
+    fn follow_scenarios(&self, rank: &mut ChildGuard) {
+        let count_passed = || {
+            let output = fs::read(self.sandbox.path("stdout0.log")).unwrap();
+            output.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"ok ")).count()
+        };
+        let mut has_exited = || rank.0.try_wait().unwrap().is_some();
+        while !has_exited() {
+            let passed = count_passed();
+            wait_for("the job to exit or to pass a scenario", || {
+                (has_exited() || count_passed() > passed).then_some(())
+            });
+        }
     }
 
     #[track_caller]
