@@ -19,6 +19,8 @@ HERE = Path(__file__).parent
 SOURCES = HERE.parents[1]
 USERS = (4242, 4343)
 TIMEOUT = 180
+# The index in /proc/PID/stat, after the name.
+START_TIME_FIELD = 19
 PATH = "PATH=/home/alice/scifs:/usr/bin:/bin"
 # Nodes report their own bugs in this file.
 VIOLATIONS = "/tmp/violations"
@@ -71,8 +73,18 @@ class Hosts:
                     found[int(entry.name)] = (entry / "cmdline").read_text().replace("\0", " ")
         return found
 
+    def pids(self, host, start):
+        """List the processes whose command lines start with a text, the oldest first."""
+        ages = []
+        for pid, line in self.processes(host).items():
+            with contextlib.suppress(OSError):
+                if line.startswith(start):
+                    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+                    ages.append((int(fields[START_TIME_FIELD]), pid))
+        return [pid for _, pid in sorted(ages)]
+
     def pid(self, host, start):
-        return min(pid for pid, line in self.processes(host).items() if line.startswith(start))
+        return self.pids(host, start)[0]
 
     def remains(self):
         found = []

@@ -1,6 +1,7 @@
 """Jobs whose hosts fall silent, are lost or leave.
 
-An outage lasts until the jobs have noticed it. OUTAGE_SECONDS makes it longer, and OUTAGE_OPTIONS adds options.
+An outage lasts until the jobs have noticed it. OUTAGE_SECONDS makes it longer, and OUTAGE_OPTIONS adds
+options to the jobs.
 """
 
 import contextlib
@@ -38,7 +39,7 @@ class Job:
         return self
 
     def finish(self, status=0):
-        """End the program's input, and return the sorted lines that the job has printed since it was ready."""
+        """End the program's input, and return the sorted lines that have been printed since "ready"."""
         self.printed += self.process.communicate("", timeout=TIMEOUT)[0]
         assert self.process.returncode == status, self.printed
         return sorted(self.printed.rpartition("ready\n")[2].splitlines())
@@ -159,7 +160,7 @@ def test_a_lost_host_costs_only_what_was_there(hosts, start, loss):
         processes.expect(" on h2: status 9\n", 2)
         elsewhere.expect("the job goes on without h2")
         there.expect("the job failed")
-    assert any("rank 2" in line for line in there.finish(FAILED))
+    assert any(" h2" in line for line in there.finish(FAILED))
     assert "right" in elsewhere.finish()
     lines = processes.finish()
     assert sum("goes on without h2, and what ran there is killed" in line for line in lines) == 1, lines
@@ -174,8 +175,8 @@ def test_a_lost_host_costs_only_what_was_there(hosts, start, loss):
 
 def test_a_killed_worker_ends_only_its_process(hosts, start):
     (job,) = start(f"scifs spread --hosts h1 {PROCESSES} h1")
-    workers = sorted(pid for pid, line in hosts.processes(1).items() if line.startswith("./steady"))[1:]
-    for pid in workers[:-1]:
+    _listener, *workers, _of_sleeper = hosts.pids(1, "./steady")
+    for pid in workers:
         os.kill(pid, signal.SIGKILL)
     job.expect("computing on h1: status 9")
     assert {"right", "sleeping on h1: ends there"} < set(job.finish())
