@@ -1,13 +1,15 @@
 /* Programs that keep checking their own results while hosts fall silent, leave or fail. Each prints "ready" once it
- * uses the other hosts, and runs until its standard input ends.
+ * uses the other hosts, and most run until their standard input ends.
  *
  *   steady processes HOST...  has a computing and a sleeping child on each host, under --distribute remote
  *   steady threads N          has N further threads that share a counter, under --distribute always
+ *   steady sleepers N         has N threads that stay asleep on other hosts, under --distribute always
  *   steady memory MIB         keeps rewriting so much memory */
 #include "../../spread/tests/scenario.h"
 
 #include <poll.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <sys/utsname.h>
@@ -139,6 +141,26 @@ static void run_threads(int count) {
     CHECK(total == counter);
 }
 
+static atomic_int sleepers;
+
+/* A thread that makes system calls is on rank 0 at times, and then survives the loss of its host. */
+static void *sleep_remotely(void *) {
+    sem_t never;
+    CHECK(sem_init(&never, 0, 0) == 0);
+    await_departure();
+    sleepers++;
+    for (;;) sem_wait(&never);
+    return NULL;
+}
+
+static void run_sleepers(int count) {
+    pthread_t thread;
+    for (int index = 0; index < count; index++) CHECK(pthread_create(&thread, NULL, sleep_remotely, NULL) == 0);
+    while (sleepers < count) usleep(1000);
+    say("ready");
+    for (;;) pause();
+}
+
 static void run_memory(size_t mebibytes) {
     stay_on_rank_0();
     struct table table = new_table(mebibytes * MIB);
@@ -150,6 +172,7 @@ static void run_memory(size_t mebibytes) {
 int main(int, char **argv) {
     if (strcmp(argv[1], "processes") == 0) run_processes(argv + 2);
     if (strcmp(argv[1], "threads") == 0) run_threads(atoi(argv[2]));
+    if (strcmp(argv[1], "sleepers") == 0) run_sleepers(atoi(argv[2]));
     if (strcmp(argv[1], "memory") == 0) run_memory(atoi(argv[2]));
     say("right");
 }

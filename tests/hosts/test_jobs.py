@@ -212,11 +212,12 @@ def test_killing_the_launcher_leaves_nothing(hosts):
         (1, "scifs host-helper"),
         (1, "scifs host-helper --supervisor"),
         (0, "scifs host-helper --supervisor"),
-        (1, "./team"),
+        (1, "./steady"),
     ],
 )
 def test_killing_a_part_ends_the_job(hosts, host, victim):
-    job = start_team(hosts)
+    job = hosts.start(f"exec scifs spread {HOSTS} --threads 1 --distribute always -- ./steady sleepers 2")
+    assert job.stdout.readline() == "ready\n", job.stderr.read()
     os.kill(hosts.pid(host, victim), signal.SIGKILL)
     assert f" h{host}" in hosts.finish(job, FAILED)[1]
 

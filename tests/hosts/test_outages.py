@@ -19,6 +19,7 @@ FAILED = 32
 IMPATIENT = "-o failure_timeout_ms=3000"
 PROCESSES = "--distribute remote -- ./steady processes"
 THREADS = "--threads 1 --distribute always -- ./steady threads"
+SLEEPERS = "--threads 1 --distribute always -- ./steady sleepers"
 MEMORY = "-- ./steady memory 64"
 
 
@@ -154,7 +155,7 @@ def test_a_job_needs_no_ssh_once_it_runs(hosts, start):
 def test_a_lost_host_costs_only_what_was_there(hosts, start, loss):
     spread = f"scifs spread --hosts h1,h2 {IMPATIENT if loss != crash else ''}"
     processes, elsewhere, there = start(
-        f"{spread} {PROCESSES} h1 h2", f"{spread} {THREADS} 1", f"{spread} {THREADS} 2"
+        f"{spread} {PROCESSES} h1 h2", f"{spread} {THREADS} 1", f"{spread} {SLEEPERS} 2"
     )
     with loss(hosts, 2):
         processes.expect(" on h2: status 9\n", 2)

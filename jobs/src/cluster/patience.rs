@@ -14,6 +14,8 @@ const DEFAULT_OPTION: &str = "failure_timeout_ms=600000";
 const RECONNECTION_TIME: Duration = Duration::from_secs(6);
 /// Older kernels let TCP double its pauses between retransmissions up to this. A pause is thus no longer than the outage.
 const RETRANSMISSION_PAUSE_MAX: Duration = Duration::from_secs(120);
+/// The hub gives a host up this long before the nodes do, so that nothing from there is accepted afterwards.
+const HEAD_START: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Patience {
@@ -28,17 +30,17 @@ impl Patience {
         Ok(Self { outage: Duration::from_millis(options.failure_timeout_ms) })
     }
 
-    /// Returns the silence after which both the hub and the nodes give a host up.
+    /// Returns the silence after which the hub gives a host up.
     pub(crate) fn limit(self) -> Duration {
         // A lease lasts for four fifths of the nodes' failure timeout.
         let for_leases = (self.outage + RECONNECTION_TIME) * 5 / 4;
         let for_connections = self.outage + self.outage.min(RETRANSMISSION_PAUSE_MAX);
-        for_leases.max(for_connections).min(Duration::from_millis(FAILURE_TIMEOUT_MS_MAX))
+        for_leases.max(for_connections).min(Duration::from_millis(FAILURE_TIMEOUT_MS_MAX) - HEAD_START)
     }
 
     /// Returns the mount options that follow the user's. The job ends with rank 0 anyway, so further voters would
     /// only let the silence of other hosts take the quorum away.
     pub(crate) fn node_options(self) -> String {
-        format!("failure_timeout_ms={},voters=1", self.limit().as_millis())
+        format!("failure_timeout_ms={},voters=1", (self.limit() + HEAD_START).as_millis())
     }
 }

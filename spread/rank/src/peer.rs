@@ -294,7 +294,7 @@ impl Peer {
             }
             _ => true,
         };
-        let message = is_readable.then(|| receiver.receive::<(u64, Reply)>());
+        let message = is_readable.then(|| self.read_reply(&mut receiver));
         let mut inbox = lock(&self.inbox);
         match message {
             Some(Ok((ticket, reply))) => {
@@ -308,6 +308,15 @@ impl Peer {
             _ => {}
         }
         inbox.receiver = Some(receiver);
+    }
+
+    fn read_reply(&self, receiver: &mut Receiver) -> std::io::Result<(u64, Reply)> {
+        let reply = receiver.receive()?;
+        // The cluster may have removed that host's node by now, so a thread from there may have seen outdated pages.
+        if job::presence(self.rank) == Presence::Gone {
+            return Err(std::io::ErrorKind::HostUnreachable.into());
+        }
+        Ok(reply)
     }
 
     /// Follows the end of the link. Returns only if the worker has had nothing of this process.
