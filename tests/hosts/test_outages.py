@@ -146,7 +146,9 @@ def test_a_job_needs_no_ssh_once_it_runs(hosts, start):
     os.kill(hosts.pid(1, "sshd"), signal.SIGKILL)
     for pid, line in hosts.processes(0).items():
         if line.startswith("ssh "):
-            os.kill(pid, signal.SIGKILL)
+            # The client of h1 may have ended by itself since it was listed.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
     job.process.send_signal(signal.SIGUSR1)
     assert job.finish().count("signalled") == 3
 
