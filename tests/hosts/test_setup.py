@@ -59,6 +59,13 @@ def test_a_soft_limit_on_file_sizes_affects_neither_the_nodes_nor_the_heap(hosts
     assert hosts.run("ulimit -S -f 1000000; scifs java --hosts h1 --version")[0] != ""
 
 
+def test_a_soft_limit_on_file_sizes_lets_scifs_be_copied_and_still_holds_for_the_program(new_hosts):
+    with new_hosts.path(1, ".bashrc").open("a") as file:
+        file.write("ulimit -S -f 1000\n")
+    output, _ = new_hosts.run("scifs with-cluster --hosts h1 -- bash -c 'ulimit -f' | sort")
+    assert output == "1000\nunlimited\n"
+
+
 def test_a_missing_program_is_found_before_any_rank_starts(hosts):
     output, errors = hosts.run("scifs with-cluster --hosts h1,bob@h2 -- ./team", SYSTEM)
     assert output == ""

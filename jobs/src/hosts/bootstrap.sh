@@ -51,6 +51,8 @@ is_complete() {
 }
 
 receive() {
+    # A soft limit on file sizes is meant for the user's programs. They keep it, because this is a subshell.
+    ulimit -S -f "$(ulimit -H -f)"
     new=$(mktemp -d "$dir.XXXXXX") || exit
     trap 'rm -rf "$new"' EXIT
     trap 'exit 1' HUP PIPE TERM
