@@ -1,5 +1,6 @@
 package bench;
 
+import bench.Launcher.FailedRun;
 import bench.Report.Failure;
 import bench.Report.Row;
 import bench.SpeedUps.Times;
@@ -19,13 +20,9 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.concurrent.TimeUnit;
-import java.util.stream.Stream;
 
 /** Times unmodified applications as whole processes, with and without SciFS. */
 final class ApplicationBenchmark {
-  private static final String SCRIPT = Path.of("bench/two-nodes.sh").toAbsolutePath().toString();
-
   private enum Mode {
     PLAIN("plain"),
     PLAIN_ON_TWO_CPUS("plain on two CPUs"),
@@ -39,17 +36,9 @@ final class ApplicationBenchmark {
     }
   }
 
-  /** A run has failed, exceeded the time limit or produced the wrong output. */
-  private static final class FailedRun extends Exception {
-    private static final long serialVersionUID = 1;
-
-    FailedRun(String reason) {
-      super(reason);
-    }
-  }
-
   private final Options options;
   private final Report report;
+  private final Launcher launcher;
   private final Size size;
   private final WorkDirectory work;
   private final List<Mode> adaptedModes;
@@ -60,6 +49,7 @@ final class ApplicationBenchmark {
   ApplicationBenchmark(Options options, Report report, Size size) throws IOException {
     this.options = options;
     this.report = report;
+    this.launcher = new Launcher(options);
     this.size = size;
     this.speedUps =
         options.chart() == null ? null : new SpeedUps(options.chart(), options.link(), size);
@@ -72,7 +62,7 @@ final class ApplicationBenchmark {
 
   void run() throws IOException, InterruptedException {
     if (options.speedUp()) {
-      report.addNote("link %s: a round trip takes %s", options.link(), measureRoundTrip());
+      launcher.reportRoundTrip(report);
     }
     List<Map<Mode, Row>> results = new ArrayList<>();
     for (Application application : options.applications()) {
@@ -87,18 +77,6 @@ final class ApplicationBenchmark {
         report.addMean(title(rows.size() + " applications") + ", " + mode.label, rows);
       }
     }
-  }
-
-  private String measureRoundTrip() throws IOException, InterruptedException {
-    Process process =
-        new ProcessBuilder(SCRIPT, "--link", options.link(), "--round-trip")
-            .redirectError(ProcessBuilder.Redirect.INHERIT)
-            .start();
-    String roundTrip = process.inputReader().readLine();
-    if (process.waitFor() != 0) {
-      throw new IOException("cannot measure the round trip; see the standard error");
-    }
-    return roundTrip;
   }
 
   /** Reports on an application, and returns the rows of the modes in which all runs succeeded. */
@@ -204,7 +182,7 @@ final class ApplicationBenchmark {
       System.err.printf("  %s, round %d of %d ... ", name(mode), round, options.rounds());
       Path run = Files.createDirectory(directory.resolve(lowerCase(mode) + "-" + round));
       try {
-        double elapsed = time(command(mode), invocation.exitCode(), run);
+        double elapsed = launcher.time(command(mode), invocation.exitCode(), run);
         check(run);
         seconds.get(mode).add(elapsed);
         System.err.printf(Locale.ROOT, "%.1f s%n", elapsed);
@@ -221,16 +199,16 @@ final class ApplicationBenchmark {
 
     private List<String> command(Mode mode) {
       if (!options.speedUp()) {
-        String nodes = mode == Mode.ONE_NODE ? "1" : "2";
+        int nodes = mode == Mode.ONE_NODE ? 1 : 2;
         return mode == Mode.PLAIN
             ? invocation.plainCommand()
-            : join(invocation.scifsArguments("--nodes", nodes), options.scifs());
+            : launcher.onLocalNodes(nodes, invocation);
       }
       if (mode == Mode.TWO_NODES) {
-        return join(invocation.scifsArguments(), SCRIPT, "--link", options.link(), options.scifs());
+        return launcher.onTwoHosts(invocation);
       }
       String cpus = mode == Mode.PLAIN_ON_TWO_CPUS ? "0,1" : "0";
-      return join(invocation.plainCommand(), "taskset", "--cpu-list", cpus);
+      return Launcher.onCpus(cpus, invocation.plainCommand());
     }
 
     private void check(Path run) throws IOException, FailedRun {
@@ -245,36 +223,5 @@ final class ApplicationBenchmark {
         throw new FailedRun("the output differs from that of the first run without SciFS");
       }
     }
-  }
-
-  /** Returns a command that starts with a launcher. */
-  private static List<String> join(List<String> rest, String... launcher) {
-    return Stream.concat(Stream.of(launcher), rest.stream()).toList();
-  }
-
-  /** Runs a command in a directory, and returns the seconds from its start to its exit. */
-  private double time(List<String> command, int exitCode, Path directory)
-      throws IOException, InterruptedException, FailedRun {
-    Files.writeString(directory.resolve("command"), String.join(" ", command) + "\n");
-    ProcessBuilder builder =
-        new ProcessBuilder(command)
-            .directory(directory.toFile())
-            .redirectOutput(directory.resolve(Output.STDOUT).toFile())
-            .redirectError(directory.resolve(Output.STDERR).toFile());
-    builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
-    // Chatty threads would stay on rank 0 after the first round, which hides their cost.
-    builder.environment().put("SCIFS_JVM_LEARN", "0");
-    long start = System.nanoTime();
-    Process process = builder.start();
-    process.getOutputStream().close();
-    if (!process.waitFor(options.timeoutSeconds(), TimeUnit.SECONDS)) {
-      Main.terminate(process.toHandle());
-      throw new FailedRun("timed out after " + options.timeoutSeconds() + " s");
-    }
-    double elapsed = (System.nanoTime() - start) / 1e9;
-    if (process.exitValue() != exitCode) {
-      throw new FailedRun("exit code " + process.exitValue());
-    }
-    return elapsed;
   }
 }
