@@ -39,6 +39,7 @@ public final class Main {
       switch (name) {
         case "applications" -> new ApplicationBenchmark(options, main.report, Size.SHORT).run();
         case "long" -> new ApplicationBenchmark(options, main.report, Size.LONG).run();
+        case "steady" -> new SteadyBenchmark(options, main.report).run();
         case "programs" -> main.inScratchDirectory(main::programs);
         case "scaling" -> main.inScratchDirectory(main::scaling);
         case "barriers" -> main.barriers();

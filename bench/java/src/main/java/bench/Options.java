@@ -2,6 +2,7 @@ package bench;
 
 import bench.applications.Application;
 import bench.applications.Kind;
+import bench.applications.Library;
 import bench.applications.Size;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -9,6 +10,7 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Iterator;
 import java.util.List;
+import java.util.Optional;
 import java.util.stream.Collectors;
 
 /** The command line of {@link Main}. */
@@ -18,15 +20,18 @@ record Options(
     List<String> benchmarks,
     Path work,
     List<Application> applications,
+    List<Library> libraries,
     boolean speedUp,
     String link,
     Path chart,
     int rounds,
+    int seconds,
     int timeoutSeconds) {
   private static final List<String> BENCHMARKS =
       List.of(
           "applications",
           "long",
+          "steady",
           "programs",
           "scaling",
           "barriers",
@@ -43,11 +48,16 @@ record Options(
   /** The first run of an application rewrites its classes. The median of three leaves it out. */
   private static final int DEFAULT_ROUNDS = 3;
 
+  /** On one CPU, plain Java needs over ten seconds to compile Lucene. */
+  private static final int DEFAULT_SECONDS = 20;
+
   static String usage() {
     String applications =
         Arrays.stream(Application.values())
             .map(Application::label)
             .collect(Collectors.joining(","));
+    String libraries =
+        Arrays.stream(Library.values()).map(Library::label).collect(Collectors.joining(","));
     return """
     usage: scifs-bench.jar --scifs BINARY [--json] [OPTION]... [BENCHMARK]...
     benchmarks: %s
@@ -61,13 +71,18 @@ record Options(
       --rounds N         how often to run each application in each way (default: %d)
       --timeout SECONDS  the limit for one run (default: %d)
       --work DIR         where to keep downloads, inputs and output (default: %s)
+    options of the benchmark steady, besides --link, --rounds, --timeout and --work:
+      --only NAMES       some of %s
+      --seconds N        how long each run repeats its work (default: %d)
     """
         .formatted(
             String.join(" ", BENCHMARKS),
             applications,
             DEFAULT_ROUNDS,
             DEFAULT_TIMEOUT_SECONDS,
-            DEFAULT_WORK);
+            DEFAULT_WORK,
+            libraries,
+            DEFAULT_SECONDS);
   }
 
   /** Throws {@link IllegalArgumentException}, with a message for the user, if a word is invalid. */
@@ -77,10 +92,12 @@ record Options(
     List<String> benchmarks = new ArrayList<>();
     Path work = Path.of(DEFAULT_WORK);
     List<Application> only = new ArrayList<>();
+    List<Library> onlyLibraries = new ArrayList<>();
     boolean speedUp = false;
     String link = "loopback";
     Path chart = null;
     int rounds = DEFAULT_ROUNDS;
+    int seconds = DEFAULT_SECONDS;
     int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
     Iterator<String> words = List.of(args).iterator();
     while (words.hasNext()) {
@@ -89,7 +106,11 @@ record Options(
         case "--scifs" -> scifs = program(value(word, words));
         case "--json" -> json = true;
         case "--work" -> work = Path.of(value(word, words));
-        case "--only" -> only.addAll(applications(value(word, words)));
+        case "--only" -> {
+          for (String label : value(word, words).split(",", -1)) {
+            library(label).ifPresentOrElse(onlyLibraries::add, () -> only.add(application(label)));
+          }
+        }
         case "--speed-up" -> speedUp = true;
         case "--link" -> {
           link = link(value(word, words));
@@ -100,6 +121,7 @@ record Options(
           speedUp = true;
         }
         case "--rounds" -> rounds = positiveValue(word, words);
+        case "--seconds" -> seconds = positiveValue(word, words);
         case "--timeout" -> timeoutSeconds = positiveValue(word, words);
         default -> benchmarks.add(benchmark(word));
       }
@@ -109,6 +131,21 @@ record Options(
     }
     List<Application> applications =
         only.isEmpty() ? defaultApplications(speedUp) : only.stream().distinct().toList();
+    List<Library> libraries =
+        onlyLibraries.isEmpty()
+            ? List.of(Library.values())
+            : onlyLibraries.stream().distinct().toList();
+    if (!onlyLibraries.isEmpty()) {
+      if (benchmarks.isEmpty()) {
+        benchmarks.add("steady");
+      }
+      if (!only.isEmpty() || !benchmarks.equals(List.of("steady"))) {
+        throw new IllegalArgumentException("libraries can be selected only for steady alone");
+      }
+    }
+    if (benchmarks.contains("steady") && !only.isEmpty()) {
+      throw new IllegalArgumentException("steady runs libraries, not " + only.get(0).label());
+    }
     if (benchmarks.isEmpty() && speedUp) {
       benchmarks.add("long");
     }
@@ -123,8 +160,22 @@ record Options(
       // A user who selects applications does not want to wait for the other benchmarks.
       benchmarks.addAll(only.isEmpty() ? BENCHMARKS : List.of("applications", "long"));
     }
+    if (benchmarks.contains("steady") && seconds >= timeoutSeconds) {
+      throw new IllegalArgumentException("--timeout must be longer than --seconds");
+    }
     return new Options(
-        scifs, json, benchmarks, work, applications, speedUp, link, chart, rounds, timeoutSeconds);
+        scifs,
+        json,
+        benchmarks,
+        work,
+        applications,
+        libraries,
+        speedUp,
+        link,
+        chart,
+        rounds,
+        seconds,
+        timeoutSeconds);
   }
 
   /** Without a CPU for each node, a native program could use both and never leave rank 0. */
@@ -177,8 +228,8 @@ record Options(
     return name;
   }
 
-  private static List<Application> applications(String labels) {
-    return Arrays.stream(labels.split(",", -1)).map(Options::application).toList();
+  private static Optional<Library> library(String label) {
+    return Arrays.stream(Library.values()).filter(it -> it.label().equals(label)).findAny();
   }
 
   private static Application application(String label) {
@@ -187,6 +238,6 @@ record Options(
         return application;
       }
     }
-    throw new IllegalArgumentException("unknown application: " + label);
+    throw new IllegalArgumentException("unknown application or library: " + label);
   }
 }

@@ -54,7 +54,12 @@ final class Report {
     add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog)));
   }
 
-  /** Adds a measurement that helps to judge the rows, but does not involve SciFS. */
+  /** Adds a row with the highest ratio of {@code parts}. */
+  void addWorst(String name, List<Row> parts) {
+    add(new Row(name + ": worst", "x", 1, parts.stream().mapToDouble(Row::ratio).max().orElse(1)));
+  }
+
+  /** Adds a figure that helps to judge the rows. */
   void addNote(String pattern, Object... values) {
     notes.add(format(pattern, values));
   }

@@ -20,9 +20,10 @@ import org.apache.lucene.store.MMapDirectory;
 
 /** Threads use one searcher on a mapped index to find the ten best documents for two words. */
 public final class LuceneSearch extends PooledWorkload {
+  static final int VOCABULARY = 50_000;
+
   private static final int DOCUMENTS = 200_000;
   private static final int WORDS_PER_DOCUMENT = 50;
-  private static final int VOCABULARY = 50_000;
   private static final int QUERIES = 1000;
 
   private final IndexSearcher searcher;
