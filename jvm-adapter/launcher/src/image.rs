@@ -17,6 +17,7 @@ use rustix::fs::Access;
 
 use super::error::JavaError;
 use super::jdk::{self, Jdk, is_trusted};
+use super::jvm::without_soft_file_size_limit;
 use scifs_control::sockets;
 use scifs_jobs::{IoContext, tie_to_parent};
 
@@ -114,7 +115,8 @@ fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
     // The build is too short to repay the optimizing compiler or a concurrent collector.
     command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
     command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
-    let output = tie_to_parent(&mut command).output().context("run", jdk.java())?;
+    let output =
+        without_soft_file_size_limit(|| tie_to_parent(&mut command).output()).context("run", jdk.java())?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
         return Err(JavaError::Image { home: jdk.home.clone(), status: output.status, output: text });

@@ -22,8 +22,8 @@ use super::naming::Namer;
 /// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
 const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;
 
-/// `ulimit -f` is meant for the program's files, and would kill this process when it sets the size of the heap.
-fn without_soft_file_size_limit<T>(action: impl FnOnce() -> T) -> T {
+/// `ulimit -f` is meant for the program's files, not for the heap or the image of the JDK.
+pub(crate) fn without_soft_file_size_limit<T>(action: impl FnOnce() -> T) -> T {
     let limit = getrlimit(Resource::Fsize);
     let set = |current| {
         setrlimit(Resource::Fsize, Rlimit { current, ..limit }).expect("the hard limit allows that");
