@@ -42,8 +42,9 @@ impl NodeMemory {
 pub fn check_file_size_limit() -> Result<(), String> {
     match getrlimit(Resource::Fsize).maximum {
         Some(limit) if limit < MEMFD_START + SEGMENT_BYTES_MAX => Err(format!(
-            "a node keeps its pages in sparse files of {} TiB, which exceed the hard limit of `ulimit -f`; set only \
-             the soft limit with `ulimit -S -f`, or have root remove fsize from /etc/security/limits.conf",
+            "a node keeps its pages in sparse files of {} TiB, which exceed the hard limit of `ulimit -f`; have root \
+             remove fsize from /etc/security/limits.conf, or, except for scifs spread, set only the soft limit with \
+             `ulimit -S -f`",
             SEGMENT_BYTES_MAX >> 40
         )),
         _ => Ok(()),
