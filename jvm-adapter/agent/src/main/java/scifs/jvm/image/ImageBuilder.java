@@ -100,6 +100,8 @@ public final class ImageBuilder extends Hierarchy {
     flags.add("-XX:Tier4BackEdgeThreshold=1000000");
     // These predicates often fail, and a long loop with barriers takes seconds to compile again.
     flags.add("-XX:-UseProfiledLoopPredicate");
+    // With barriers, C2 would neither count nor unroll an inner loop that calls getters.
+    flags.add("-XX:PartialPeelNewPhiDelta=100");
     flags.add("-XX:CompileCommand=quiet");
     // Sharing a graph runs a few long loops once, which should not stay slow for a million objects.
     flags.add("-XX:CompileCommand=CompileThresholdScaling,scifs/jvm/runtime/mirror/*.*,0.1");
