@@ -208,7 +208,7 @@ END
 }
 
 job="scifs with-cluster -o memory=256M"
-java="env SCIFS_JVM_LEARN=0 scifs java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp ."
+java="env SCIFS_JVM_LEARN=0 SCIFS_JVM_TASKS=spread scifs java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp ."
 mpirun="salloc -N 3 mpirun.openmpi --mca pml ob1 --mca btl self,tcp --mca btl_tcp_if_include 10.6.0.0/24 \
     --mca oob_tcp_if_include 10.6.0.0/24 --map-by node --bind-to none"
 

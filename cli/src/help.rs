@@ -193,6 +193,7 @@ SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads 
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
 SCIFS_JVM_LEARN    0 stops scifs java from keeping threads that communicate a lot on rank 0
+SCIFS_JVM_TASKS    spread or remote makes scifs java run even short tasks in other JVMs, for tests
 SCIFS_SPREAD_LIBRARY
                    overrides the path of the library of scifs spread (libscifs_spread_preload.so)
 SCIFS_SPREAD_PROCESS

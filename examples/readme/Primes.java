@@ -1,16 +1,16 @@
 import java.util.Map;
-import java.util.concurrent.*;
+import java.util.concurrent.ConcurrentHashMap;
 
 public class Primes {
   public static void main(String[] args) throws InterruptedException {
     Map<Long, Integer> countByPid = new ConcurrentHashMap<>();
-    ExecutorService pool = Executors.newFixedThreadPool(4);
-    for (int i = 0; i < 20; i++) {
-      int from = 2 + i * 100_000, to = from + 100_000;
-      pool.execute(() -> countByPid.merge(ProcessHandle.current().pid(), count(from, to), Integer::sum));
+    Thread[] threads = new Thread[4];
+    for (int i = 0; i < threads.length; i++) {
+      int from = 2 + i * 500_000, to = from + 500_000;
+      threads[i] = new Thread(() -> countByPid.merge(ProcessHandle.current().pid(), count(from, to), Integer::sum));
+      threads[i].start();
     }
-    pool.shutdown();
-    pool.awaitTermination(1, TimeUnit.HOURS);
+    for (Thread thread : threads) thread.join();
     int total = countByPid.values().stream().reduce(0, Integer::sum);
     System.out.println(total + " primes, found by " + countByPid.size() + " JVMs");
   }

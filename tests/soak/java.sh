@@ -2,7 +2,7 @@
 source "$(dirname "$0")/common.sh"
 
 # Otherwise later jobs would keep threads that communicate a lot in one JVM, and hardly use the cluster.
-export SCIFS_JVM_LEARN=0
+export SCIFS_JVM_LEARN=0 SCIFS_JVM_TASKS=spread
 export CLASSPATH=classes
 
 if ((round == 0)); then

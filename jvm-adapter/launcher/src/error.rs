@@ -12,6 +12,8 @@ use scifs_jobs::JobError;
 pub(crate) enum JavaError {
     #[error("--place {rule} names a rank that a job of size {size} does not have; ranks count from 0")]
     PlacementRank { rule: String, size: u32 },
+    #[error("SCIFS_JVM_TASKS is {0:?}; set it to spread or remote, or unset it")]
+    TaskMode(std::ffi::OsString),
     #[error("--debug {port} needs {size} consecutive ports, which must be below 65536; choose a lower port")]
     DebugPorts { port: u16, size: u32 },
     #[error("cannot listen for a debugger on 127.0.0.1:{port}: {source}; choose another --debug port")]

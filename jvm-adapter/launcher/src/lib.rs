@@ -96,7 +96,8 @@ pub struct Args {
     #[arg(long, value_name = "PATTERN", value_parser = parse_class_pattern)]
     native_everywhere: Vec<String>,
     /// Start the threads whose name matches PATTERN, in which * stands for any text, on this rank, or spread
-    /// them evenly even if they communicate a lot; may be repeated. Only rank 0 needs this option
+    /// them evenly even if they communicate a lot. For the workers of a pool, this places all their tasks.
+    /// May be repeated. Only rank 0 needs this option
     #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
     place: Vec<placement::Rule>,
     /// End with a report on the standard error of rank 0: each JVM's time on the CPU and waiting for pages,
@@ -213,6 +214,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
     {
         return Err(JavaError::DebugPorts { port, size: job.size() }.into());
     }
+    placement::check_task_mode()?;
     let place = placement::check(&args.place, job.size())?;
     let arguments = fit_heap(&heap, args, job.first_rank())?;
     let jdk = jdk::Jdk::find()?;

@@ -36,6 +36,14 @@ pub(crate) fn check(rules: &[Rule], size: u32) -> Result<Vec<String>, JavaError>
     }
 }
 
+/// Checks the variable that places the tasks of all pools.
+pub(crate) fn check_task_mode() -> Result<(), JavaError> {
+    match std::env::var_os("SCIFS_JVM_TASKS") {
+        Some(mode) if mode != "spread" && mode != "remote" => Err(JavaError::TaskMode(mode)),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

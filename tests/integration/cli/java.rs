@@ -64,7 +64,7 @@ impl Fixture {
         command.arg("--default-signal").args(words).current_dir(&self.0.dir).process_group(0);
         command.env("SCIFS_RUNTIME_DIR", self.0.runtime()).env("TMPDIR", self.0.path("tmp"));
         // Some programs are chatty on purpose, and must stay spread.
-        command.env("SCIFS_JVM_LEARN", "0");
+        command.env("SCIFS_JVM_LEARN", "0").env("SCIFS_JVM_TASKS", "spread");
         command
             .env("CLASSPATH", "classes")
             .stdin(Stdio::piped())
@@ -208,6 +208,7 @@ fn invalid_requests_get_a_clear_error() {
         ("scifs java --nodes 2 --native-everywhere a.*,b Main", 1, "the name of a class or a package"),
         ("scifs java --nodes 2 --place worker Main", 1, "use PATTERN=RANK or PATTERN=spread"),
         ("scifs java --nodes 2 --place a*=spread --place=b=2 Main", 1, "--place b=2 names a rank that"),
+        ("SCIFS_JVM_TASKS=away scifs java --nodes 2 Main", 1, "set it to spread or remote"),
         ("scifs java --nodes 2 --debug 0 Main", 1, "0 is not in 1..="),
         ("scifs java --nodes 2 --debug 65535 Main", 1, "needs 2 consecutive ports"),
         ("scifs java --mount old --trust-heap-writers Main", 1, "--heap-file"),

@@ -90,7 +90,7 @@ impl Site {
         let log = |name| File::options().append(true).create(true).open(self.sandbox.path(name)).unwrap();
         command.env("LD_LIBRARY_PATH", &self.sandbox.dir).env("SANDBOX", &self.sandbox.dir);
         // The threads of Java jobs must stay spread, whatever earlier runs have seen.
-        command.env("SCIFS_JVM_LEARN", "0");
+        command.env("SCIFS_JVM_LEARN", "0").env("SCIFS_JVM_TASKS", "spread");
         command.current_dir(&self.sandbox.dir).stdout(log("stdout")).stderr(log("stderr")).process_group(0);
         ChildGuard(command.spawn().unwrap())
     }

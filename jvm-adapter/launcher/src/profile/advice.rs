@@ -30,7 +30,7 @@ pub fn advice(part: &Part, sharing: Sharing, has_diffs: bool) -> &'static str {
              only once. If this grows with the run, reuse threads, and print less often or from one thread."
         }
         _ if is_among(&TASK_QUEUES) => {
-            "Tasks or messages pass between JVMs. Make each one a millisecond of work or more, or keep \
+            "Tasks or messages pass between JVMs. Make each one 10 ms of work or more, or keep \
              producers and consumers in one JVM with --place PATTERN=RANK."
         }
         _ if part.kind == Kind::Monitor || is_among(&SYNCHRONIZERS) => {

@@ -31,13 +31,15 @@ import org.apache.lucene.util.QueryBuilder;
  *
  * <pre>
  * mvn -f examples/search package
- * scifs java --nodes 3 --cache /tmp/index -jar examples/search/target/search.jar docs /tmp/index 8080
+ * scifs java --nodes 3 --place 'pool-*=spread' --cache /tmp/index -jar examples/search/target/search.jar docs /tmp/index 8080
  * curl 'localhost:8080/?lazy+arrays'
  * </pre>
  *
  * <p>The index and the port are on the machine of rank 0, and the pool's threads answer queries in
- * all JVMs. Lucene never changes a file that it has written, so {@code --cache} is safe. With it,
- * the index crosses to the cluster's memory once, and every JVM maps it from there.
+ * all JVMs. Without {@code --place}, only long queries under a high load would leave rank 0.
+ *
+ * <p>Lucene never changes a file that it has written, so {@code --cache} is safe. With it, the
+ * index crosses to the cluster's memory once, and every JVM maps it from there.
  */
 public final class Search {
   private static final int THREADS = 6;

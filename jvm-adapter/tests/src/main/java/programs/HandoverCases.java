@@ -941,7 +941,7 @@ public final class HandoverCases {
     volatile int round;
   }
 
-  /** No other JVM has the buffer while its thread rewrites it, so its own stops publishing it. */
+  /** No other JVM has a mirror of the buffer while its thread rewrites it. */
   public static void bufferOfOneThreadIsCompleteWhenAnotherNeedsIt() throws Exception {
     int rounds = 30;
     // The first workspace shows that buffers are needed, so the others are shared unasked.

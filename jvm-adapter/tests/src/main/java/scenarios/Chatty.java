@@ -7,16 +7,17 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.LinkedBlockingQueue;
 import scifs.Cluster;
 
 /**
- * Prints the ranks of an idle timer and of two pools, whose names differ only in their numbers. The
- * argument then selects the work of the first pool. Tiny tasks and calls never end.
+ * Prints the ranks of an idle timer and of two groups of threads, whose names differ only in their
+ * numbers. The argument then selects the work of the first group. Tiny tasks and calls never end.
  */
 public final class Chatty {
   private static final int THREADS = 2;
@@ -27,8 +28,10 @@ public final class Chatty {
     // The name has a hash, as those of many libraries have.
     String name = "timer@" + Long.toHexString(System.nanoTime() << 4);
     new Thread(() -> timer.complete(Cluster.node()), name).start();
-    ExecutorService handlers = Executors.newFixedThreadPool(THREADS);
-    ExecutorService workers = Executors.newFixedThreadPool(THREADS);
+    Team handlers = new Team("team-1");
+    Team workers = new Team("team-2");
+    handlers.threads.forEach(Thread::start);
+    workers.threads.forEach(Thread::start);
     System.out.println("timer " + timer.get());
     System.out.println("handlers " + onEachThread(handlers, Cluster::node));
     System.out.println("workers " + onEachThread(workers, Cluster::node));
@@ -36,9 +39,7 @@ public final class Chatty {
       case "tiny" -> {
         // On a busy machine, workers that have hardly begun would count as idle for a while.
         onEachThread(workers, () -> compute(LARGE_TASK_NANOS));
-        for (int i = 0; i < THREADS; i++) {
-          workers.submit(() -> compute(Long.MAX_VALUE));
-        }
+        workers.submitToEach(() -> compute(Long.MAX_VALUE));
         while (true) {
           onEachThread(handlers, () -> 0);
         }
@@ -50,19 +51,51 @@ public final class Chatty {
       case "large" -> onEachThread(handlers, () -> compute(LARGE_TASK_NANOS));
       default -> {}
     }
-    handlers.shutdown();
-    workers.shutdown();
+    handlers.end();
+    workers.end();
   }
 
-  /** A new pool starts a thread for each of these tasks. */
-  private static Set<Integer> onEachThread(ExecutorService pool, Callable<Integer> task)
-      throws Exception {
-    List<Future<Integer>> futures = new ArrayList<>();
-    for (int i = 0; i < THREADS; i++) {
-      futures.add(pool.submit(task));
+  /** The workers of the JDK's pools would not be placed like threads. */
+  private static final class Team {
+    final List<Thread> threads = new ArrayList<>();
+    private final List<BlockingQueue<Runnable>> queues = new ArrayList<>();
+
+    Team(String name) {
+      for (int i = 0; i < THREADS; i++) {
+        BlockingQueue<Runnable> queue = new LinkedBlockingQueue<>();
+        queues.add(queue);
+        threads.add(new Thread(() -> serve(queue), name + "-thread-" + i));
+      }
     }
+
+    private static void serve(BlockingQueue<Runnable> queue) {
+      try {
+        while (true) {
+          queue.take().run();
+        }
+      } catch (InterruptedException e) {
+        // The team has ended.
+      }
+    }
+
+    List<Future<Integer>> submitToEach(Callable<Integer> task) {
+      List<Future<Integer>> futures = new ArrayList<>();
+      for (BlockingQueue<Runnable> queue : queues) {
+        FutureTask<Integer> future = new FutureTask<>(task);
+        queue.add(future);
+        futures.add(future);
+      }
+      return futures;
+    }
+
+    void end() {
+      threads.forEach(Thread::interrupt);
+    }
+  }
+
+  private static Set<Integer> onEachThread(Team team, Callable<Integer> task) throws Exception {
     Set<Integer> results = new TreeSet<>();
-    for (Future<Integer> future : futures) {
+    for (Future<Integer> future : team.submitToEach(task)) {
       results.add(future.get());
     }
     return results;

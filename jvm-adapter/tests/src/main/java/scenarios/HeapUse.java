@@ -433,7 +433,7 @@ public final class HeapUse {
   /** The pool's worker cannot take the second task. */
   public static void poolWithoutRoom() throws Exception {
     Object[] slots = sharedSlots();
-    ExecutorService pool = Executors.newSingleThreadExecutor();
+    ExecutorService pool = Cluster.executorAt(Cluster.size() - 1);
     pool.submit(() -> slots.length).get();
     overfill(slots);
     print(pool.submit(() -> slots.length).get());

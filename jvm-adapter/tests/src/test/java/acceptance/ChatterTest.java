@@ -12,15 +12,14 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import scenarios.Chatty;
-import scenarios.NativeWorkers;
 
 /** A job learns which threads are chatty, and later runs keep those on rank 0. */
 @Rotating
 class ChatterTest {
   private static final String SPREAD = "timer 1\nhandlers [0, 1]\nworkers [0, 1]\n";
   private static final String KEPT = "timer 0\nhandlers [0]\nworkers [0, 1]\n";
-  private static final String LEARNED = "scifs: keeping new threads \"pool-*-thread-*\"";
-  private static final String APPLIED = "scifs: keeping the threads \"pool-*-thread-*\"";
+  private static final String LEARNED = "scifs: keeping new threads \"team-*-thread-*\"";
+  private static final String APPLIED = "scifs: keeping the threads \"team-*-thread-*\"";
 
   @TempDir Path cache;
 
@@ -69,7 +68,7 @@ class ChatterTest {
   @Test
   void aKilledRunTeachesTheNextOnesUntilTheirTasksAreLarge() throws Exception {
     try (Job job = start(Jdk.oldest(), "tiny")) {
-      job.awaitError("--place 'pool-*-thread-*=spread'");
+      job.awaitError("--place 'team-*-thread-*=spread'");
       job.jvms().forEach(ProcessHandle::destroyForcibly);
       Job.Result first = job.await();
       assertEquals(SPREAD, first.out());
@@ -80,42 +79,17 @@ class ChatterTest {
     assertEquals(KEPT, second.out(), second::toString);
     assertSays(1, APPLIED, second);
 
-    Job.Result overridden = run("none", "--place", "pool-*-thread-*=spread");
+    Job.Result overridden = run("none", "--place", "team-*-thread-*=spread");
     assertEquals(SPREAD.replace("timer 1", "timer 0"), overridden.out());
     assertSays(0, APPLIED, overridden);
 
     Job.Result large = run("large");
     assertEquals(KEPT, large.out());
-    assertSays(1, "scifs: the next run spreads the threads \"pool-*-thread-*\"", large);
+    assertSays(1, "scifs: the next run spreads the threads \"team-*-thread-*\"", large);
 
     Job.Result last = run("none");
     assertEquals(SPREAD, last.out());
     assertSays(0, "scifs: keeping", last);
-  }
-
-  @Test
-  void aFirstRunKeepsOnlyTheThreadsThatKeepCallingNativeCode() throws Exception {
-    String function = "int Java_scenarios_NativeWorkers_00024Library_next(void *e, void *c, int n)";
-    Path source = Files.writeString(cache.resolve("next.c"), function + " { return n + 1; }");
-    Path library = cache.resolve("next.so");
-    Path jar = cache.resolve("next.jar");
-    Jdk jdk = Jdk.newest();
-    Job.run(jdk, "cc", "-shared", "-fPIC", "-o", library, source).assertExit(0);
-    Job.run(jdk, jdk.tool("jar"), "cf", jar, "-C", cache, library.getFileName()).assertExit(0);
-
-    List<?> options =
-        List.of(
-            "-XX:ActiveProcessorCount=2",
-            "-Dlibrary=" + library,
-            "-cp",
-            Job.CLASS_PATH + ":" + jar);
-    Job.Result result =
-        Job.run(jdk, learningLauncher(), options, NativeWorkers.class.getName()).assertExit(0);
-    assertEquals(
-        "calling [0]\ncomputing [0, 1]\nwaiting [0, 1]\nnamed [0, 1]\n",
-        result.out(),
-        result::toString);
-    assertSays(1, LEARNED, result);
   }
 
   @Test

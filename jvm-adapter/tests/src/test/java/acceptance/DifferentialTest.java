@@ -32,6 +32,7 @@ import programs.SetupCases;
 import programs.StaticCases;
 import programs.StoreCases;
 import programs.StringCases;
+import programs.TaskCases;
 import programs.ThreadCases;
 import programs.ValueCases;
 import programs.VirtualThreadCases;
@@ -180,6 +181,14 @@ class DifferentialTest {
 
   static List<Jdk> jdks() {
     return Jdk.ALL;
+  }
+
+  @ParameterizedTest
+  @MethodSource("jdks")
+  void taskCannotTellThatItRunsInAnotherJvm(Jdk jdk) throws Exception {
+    List<?> launcher = List.of("env", "SCIFS_JVM_TASKS=remote", Job.scifs(), "java", "--nodes", 2);
+    List<?> program = List.of(Machines.SHORT_RUN, Job.program(TaskCases.class));
+    Job.run(jdk, launcher, program).assertMatches(Job.plain(jdk, program).assertExit(0));
   }
 
   /** Each version of the JDK has other algorithms in them. */

@@ -38,6 +38,9 @@ final class Job implements AutoCloseable {
   /** The prefix of a command. A child of a JVM would start with SIGQUIT blocked. */
   static final List<String> UNBLOCK_SIGNALS = List.of("env", "--default-signal");
 
+  /** The tasks of the tests are too short to leave their pool's JVM by themselves. */
+  static final String TASKS = System.getenv().getOrDefault("SCIFS_JVM_TASKS", "spread");
+
   private static final int TIMEOUT_SECONDS = 300;
   private static final int POLL_MILLIS = 50;
   private static final int GRACE_SECONDS = 15;
@@ -107,6 +110,7 @@ final class Job implements AutoCloseable {
             .redirectError(directory.resolve("err").toFile());
     builder.environment().put("JAVA_HOME", jdk.home().toString());
     builder.environment().put("SCIFS_JVM_LEARN", "0");
+    builder.environment().put("SCIFS_JVM_TASKS", TASKS);
     process = builder.start();
   }
 

@@ -202,7 +202,7 @@ final class Machines {
         List.of("setpriv", "--reuid=" + user, "--regid=" + user, "--clear-groups"),
         List.of("env", "--ignore-environment", "--chdir=/tmp"),
         List.of("PATH=/usr/bin:/bin", "HOME=/mnt/home", "SCIFS_RUNTIME_DIR=/tmp/run"),
-        List.of("JAVA_HOME=" + jdk.home(), "SCIFS_JVM_LEARN=0"),
+        List.of("JAVA_HOME=" + jdk.home(), "SCIFS_JVM_LEARN=0", "SCIFS_JVM_TASKS=" + Job.TASKS),
         List.of(command));
   }
 

@@ -5,6 +5,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 import scifs.jvm.job.ThreadAttributes;
+import scifs.jvm.job.Variables;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
@@ -12,7 +13,6 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Identities;
-import scifs.jvm.runtime.object.Jdk;
 
 /**
  * Lets a proxy <em>represent</em> its caller: it has that thread's locks and thread-local
@@ -149,22 +149,12 @@ public final class Callers {
     "java/lang/ThreadLocal.set(Ljava/lang/Object;)"
   })
   public static Route routeToCaller(ThreadLocal<?> variable) {
-    return mayBeProxy() && !isOfJdk(variable) && lineToCaller() != null ? Callers::callBack : null;
+    return mayBeProxy() && !Variables.isOfJdk(variable) && lineToCaller() != null
+        ? Callers::callBack
+        : null;
   }
 
   private static Object callBack(Class<?> declaring, String method, Object[] arguments) {
     return Lines.callBack(lineToCaller(), Callee.of(declaring, method), arguments);
-  }
-
-  /**
-   * The variables of the JDK and of the adapter describe the thread that really runs. They are
-   * constants, or have a subclass of their own. That of a read lock belongs to the lock's owner.
-   */
-  private static boolean isOfJdk(ThreadLocal<?> variable) {
-    Class<?> type = variable.getClass();
-    return Identities.findIfListed(variable) != null
-        || Jdk.contains(type.getModule())
-            && !type.getPackageName().equals("java.lang")
-            && !type.getPackageName().equals("java.util.concurrent.locks");
   }
 }

@@ -44,7 +44,7 @@ public final class Inbox implements Runnable {
 
   private static final Map<Long, Recipient> RECIPIENTS = new ConcurrentHashMap<>();
 
-  private static boolean isStarted;
+  private static volatile boolean isStarted;
 
   private Inbox() {}
 
@@ -57,6 +57,10 @@ public final class Inbox implements Runnable {
     }
   }
 
+  static void unregister(long number) {
+    RECIPIENTS.remove(number);
+  }
+
   /** If the JVM has exited, the job is ending, and the sender waits for that. */
   static void send(Node node, byte[] payload) {
     Native.send(Addresses.find(node), payload, true);
@@ -66,7 +70,7 @@ public final class Inbox implements Runnable {
   @OnEntry("java/lang/Shutdown.halt(")
   @OnReturn("java/lang/Shutdown.shutdown")
   public static void stop() {
-    if (!RECIPIENTS.isEmpty()) {
+    if (isStarted) {
       send(Job.here(), new byte[RECIPIENT + Long.BYTES]);
     }
   }
@@ -96,8 +100,10 @@ public final class Inbox implements Runnable {
   /** Returns false if the message is the last one. */
   private static boolean deliver(byte[] received) {
     long recipient = Heap.U.getLongUnaligned(received, Jdk.ARRAY_BASE + PAYLOAD + RECIPIENT);
-    if (recipient != STOP) {
-      RECIPIENTS.get(recipient).deliver(received);
+    // A slot may have found its last message without the copy, and closed.
+    Recipient found = RECIPIENTS.get(recipient);
+    if (found != null) {
+      found.deliver(received);
     }
     return recipient != STOP;
   }

@@ -12,6 +12,9 @@ import scifs.jvm.runtime.monitor.ThreadFields;
  * waiting caller runs that request itself, so the two behave like one thread.
  */
 final class Line {
+  /** Leaves room for 255 arguments and thousands of monitors. */
+  private static final int AREA_BYTES = 64 << 10;
+
   final Node peer;
   private final MessageSlot slot;
 
@@ -35,15 +38,14 @@ final class Line {
 
   /** Creates the caller's end. The proxy starts with the first call. */
   Line(Node peer) {
-    this.peer = peer;
-    slot = new MessageSlot(new Memory(MessageSlot.BYTES), MessageSlot.CLIENT, peer);
-    interrupts = null;
+    this(peer, new Memory(2 * AREA_BYTES + Message.BULK_BYTES_MAX), null);
   }
 
-  /** Creates the proxy's end. */
+  /** Creates the proxy's end, or the caller's if there are no interrupts. */
   Line(Node peer, Memory memory, Interrupts interrupts) {
     this.peer = peer;
-    slot = new MessageSlot(memory, MessageSlot.SERVER, peer);
+    int side = interrupts == null ? MessageSlot.CLIENT : MessageSlot.SERVER;
+    slot = new MessageSlot(memory, AREA_BYTES, memory.address, side, peer);
     this.interrupts = interrupts;
   }
 
@@ -76,7 +78,8 @@ final class Line {
     if (ordering == Ordering.BOTH_WAYS) {
       Coherence.publish();
     }
-    if (!slot.send(request)) {
+    slot.send(request);
+    if (isOutermost && calls == 1) {
       Lines.startProxy(peer, slot.memory);
     }
     depth++;
@@ -123,18 +126,17 @@ final class Line {
     slot.send(reply);
   }
 
-  /** Runs the proxy, which never ends. The first request has arrived already. */
+  /** Runs the proxy, which never ends. */
   void serve() {
+    // The first request was sent before this end existed, so its copy is lost.
+    slot.noteGap();
     while (true) {
       serveOutermost();
-      while (!slot.awaitMessage()) {
-        // The slot has slept, and looks again.
-      }
     }
   }
 
   private void serveOutermost() {
-    Message message = slot.open();
+    Message message = slot.receive();
     message.getBoolean();
     interrupts.begin(message.getLong(), message.getBoolean());
     // A thread that the method creates inherits this.

@@ -114,9 +114,14 @@ final class Message {
     } else if (value instanceof Double box) {
       put(DOUBLE, Double.doubleToRawLongBits(box));
     } else {
-      written.add(value);
-      put(REFERENCE, Promotion.share(value));
+      putObject(value);
     }
+  }
+
+  /** Unlike {@link #putValue}, this keeps the identity of a box. */
+  void putObject(Object object) {
+    written.add(object);
+    put(REFERENCE, Promotion.share(object));
   }
 
   private void put(int kind, long bits) {

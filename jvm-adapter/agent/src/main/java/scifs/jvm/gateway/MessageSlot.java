@@ -19,12 +19,6 @@ final class MessageSlot implements Inbox.Recipient {
   static final int CLIENT = 0;
   static final int SERVER = 1;
 
-  /** Leaves room for 255 arguments and thousands of monitors. */
-  private static final int AREA_BYTES = 64 << 10;
-
-  /** The two areas are followed by the room for the bytes of a read or write. */
-  static final int BYTES = 2 * AREA_BYTES + Message.BULK_BYTES_MAX;
-
   private static final Unsafe U = Unsafe.getUnsafe();
 
   // Offsets in an area, and in a copy of it.
@@ -32,10 +26,16 @@ final class MessageSlot implements Inbox.Recipient {
   private static final int NUMBER = 8;
   private static final int LENGTH = 16;
   private static final int LOG_POSITION = 24;
-  private static final int MESSAGE = 32;
+  private static final int KEPT_PROMISE = 32;
+  private static final int MESSAGE = 40;
 
   final Memory memory;
   private final Node peer;
+  private final int areaBytes;
+
+  /** The number under which this end gets messages. That of the other differs in the last bit. */
+  private final long recipient;
+
   private final long ownArea;
   private final long peerArea;
 
@@ -45,7 +45,7 @@ final class MessageSlot implements Inbox.Recipient {
   /** The latest message from this end, until the other has answered it. */
   private Message sent;
 
-  /** The page of the thread that has sent it. */
+  /** The page of the thread that waits for a message. */
   private volatile long waiter;
 
   /** The latest copy from the other end, which may have been taken already. */
@@ -53,48 +53,63 @@ final class MessageSlot implements Inbox.Recipient {
 
   private volatile boolean mayHaveMissedCopy;
 
-  MessageSlot(Memory memory, int side, Node peer) {
+  /** The number of the latest message that the other end has acknowledged. */
+  private volatile long acknowledged;
+
+  /**
+   * The two areas are at the start of the memory, and may be followed by the room for the bytes of
+   * a read or write. The name is an even number that no other slot has.
+   */
+  MessageSlot(Memory memory, int areaBytes, long name, int side, Node peer) {
     this.memory = memory;
+    this.areaBytes = areaBytes;
     this.peer = peer;
-    ownArea = memory.address + (long) side * AREA_BYTES;
-    peerArea = memory.address + (long) (1 - side) * AREA_BYTES;
-    Inbox.register(ownArea, this);
-    if (side == SERVER) {
-      takeFromArea();
-    }
+    recipient = name + side;
+    ownArea = memory.address + (long) side * areaBytes;
+    peerArea = memory.address + (long) (1 - side) * areaBytes;
+    Inbox.register(recipient, this);
+  }
+
+  void close() {
+    Inbox.unregister(recipient);
   }
 
   /** Starts to read the other end's message, or to write over it. */
   Message open() {
     long area = ownArea - memory.address;
-    return new Message(memory, area + MESSAGE, area + AREA_BYTES, 2L * AREA_BYTES);
+    return new Message(memory, area + MESSAGE, area + areaBytes, 2L * areaBytes);
   }
 
-  /**
-   * Lets the other end see everything that this JVM has published. Returns false for the first
-   * message, which the other end takes when it is created.
-   */
-  boolean send(Message message) {
+  /** Lets the other end see everything that this JVM has published. */
+  void send(Message message) {
     sent = message;
-    waiter = ThreadContext.of(Thread.currentThread()).page();
     long length = message.endAddress() - ownArea;
-    U.putLong(ownArea + RECIPIENT, peerArea);
+    U.putLong(ownArea + RECIPIENT, recipient ^ 1);
     U.putLong(ownArea + LENGTH, length);
+    U.putLong(ownArea + KEPT_PROMISE, Coherence.keptPromise());
     U.putLong(ownArea + LOG_POSITION, Coherence.position());
     number++;
     U.putLongVolatile(null, ownArea + NUMBER, number);
-    if (number == 1) {
-      return false;
-    }
     byte[] payload = new byte[length <= Inbox.PAYLOAD_BYTES_MAX ? (int) length : MESSAGE];
     U.copyMemory(null, ownArea, payload, Jdk.ARRAY_BASE, payload.length);
     Inbox.send(peer, payload);
-    return true;
+  }
+
+  /** Lets the other end release the objects of its message, without answering that. */
+  void acknowledge() {
+    byte[] payload = new byte[LENGTH];
+    U.putLong(payload, Jdk.ARRAY_BASE + RECIPIENT, recipient ^ 1);
+    U.putLong(payload, Jdk.ARRAY_BASE + NUMBER, number);
+    Inbox.send(peer, payload);
   }
 
   @Override
   public void deliver(byte[] received) {
-    copy = received;
+    if (received.length == Inbox.PAYLOAD + LENGTH) {
+      acknowledged = U.getLongUnaligned(received, Jdk.ARRAY_BASE + Inbox.PAYLOAD + NUMBER);
+    } else {
+      copy = received;
+    }
     wake();
   }
 
@@ -111,14 +126,26 @@ final class MessageSlot implements Inbox.Recipient {
     }
   }
 
+  /** Waits for the next message, even if the thread is interrupted. */
+  Message receive() {
+    while (!awaitMessage()) {
+      // The thread has slept, and looks again.
+    }
+    return open();
+  }
+
   /** Returns whether a message has arrived. If not, it has slept once. */
   boolean awaitMessage() {
-    if (!takeFromCopy() && !takeAfterGap()) {
-      Asleep.awaitWakeup(waiter);
-      return false;
+    waiter = ThreadContext.of(Thread.currentThread()).page();
+    boolean hasArrived = takeFromCopy() || takeAfterGap();
+    if (sent != null && (hasArrived || acknowledged == number)) {
+      sent.discard();
+      sent = null;
     }
-    sent.discard();
-    return true;
+    if (!hasArrived) {
+      Asleep.awaitWakeup(waiter);
+    }
+    return hasArrived;
   }
 
   private boolean takeFromCopy() {
@@ -155,6 +182,8 @@ final class MessageSlot implements Inbox.Recipient {
   private void take(byte[] base, long start, long length) {
     number++;
     U.copyMemory(base, start + MESSAGE, null, ownArea + MESSAGE, length - MESSAGE);
-    Coherence.catchUpTo(U.getLongUnaligned(base, start + LOG_POSITION));
+    Coherence.catchUpTo(
+        U.getLongUnaligned(base, start + KEPT_PROMISE),
+        U.getLongUnaligned(base, start + LOG_POSITION));
   }
 }

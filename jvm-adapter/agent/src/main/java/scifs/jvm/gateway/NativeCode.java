@@ -7,14 +7,12 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import scifs.jvm.job.Job;
-import scifs.jvm.job.NativeLibraries;
 import scifs.jvm.job.Startup;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.jdk.NativePackages;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -71,7 +69,6 @@ public final class NativeCode {
     }
     if (!IS_EVERYWHERE.get(declaring)) {
       warnIfRemote(declaring);
-      ThreadContext.ownActivity().nativeCalls++;
       return Gateway.first();
     }
     // An object's native state is in the JVM that created it.
@@ -121,7 +118,6 @@ public final class NativeCode {
       return null;
     }
     if (!Gateway.isRemote()) {
-      NativeLibraries.beforeLoading();
       Pointers.watch();
     }
     return Gateway.first();

@@ -4,8 +4,8 @@ import java.util.HashMap;
 import java.util.Map;
 
 /**
- * Spreads threads evenly. The threads of one <em>group</em>, such as a loop or a pool, usually run
- * at the same time, so their balance matters more than that of all threads.
+ * Spreads threads evenly. The threads of one <em>group</em>, such as a loop, usually run at the
+ * same time, so their balance matters more than that of all threads.
  */
 final class Balancer {
   /** The live threads on one rank. An array of numbers would be on a lazy page of its own. */
@@ -15,7 +15,6 @@ final class Balancer {
 
   private final Count[] total;
   private final Map<String, Count[]> byGroup = new HashMap<>();
-  private final Map<String, String> origins = new HashMap<>();
   private int lastRank;
   private boolean hasLeftFirstRank;
 
@@ -33,17 +32,16 @@ final class Balancer {
 
   /**
    * Counts a thread on the required rank, or on the least loaded one if that is -1. Returns the
-   * rank. The caller's own rank takes precedence over the least loaded one while it has fewer of
-   * the group's threads than its quota.
+   * rank.
    */
-  synchronized int add(String group, int required, int ownQuota) {
+  synchronized int add(String group, int required) {
     if (!byGroup.containsKey(group)) {
       byGroup.put(group, newCounts(total.length));
     }
     Count[] ofGroup = byGroup.get(group);
     int rank = required;
     if (rank < 0) {
-      rank = ofGroup[Job.rank()].threads < ownQuota ? Job.rank() : leastLoaded(ofGroup);
+      rank = leastLoaded(ofGroup);
       lastRank = rank;
     }
     ofGroup[rank].threads++;
@@ -75,16 +73,6 @@ final class Balancer {
       }
     }
     byGroup.remove(group);
-    origins.remove(group);
-  }
-
-  /**
-   * Returns the code that has started the first thread of a group that has threads. It tells pools
-   * apart in all runs, which their numbers do not.
-   */
-  synchronized String firstOrigin(String group, String origin) {
-    origins.putIfAbsent(group, origin);
-    return origins.get(group);
   }
 
   /** Returns whether there are several threads, and none has run outside of rank 0. */

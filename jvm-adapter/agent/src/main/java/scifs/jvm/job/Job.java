@@ -35,6 +35,9 @@ public final class Job {
   /** The job looks for chatty threads, and applies what earlier runs have found. */
   final boolean isLearning;
 
+  /** Is null, or "spread" or "remote" to give the tasks of each worker a fixed rank. */
+  final String taskMode;
+
   /** The sites whose threads start on rank 0, or null if the job does not learn. */
   volatile String[] keptSites;
 
@@ -56,6 +59,7 @@ public final class Job {
     processors = new Processors(size);
     rules = PlacementRule.parse(placement);
     isLearning = size > 1 && !"0".equals(System.getenv("SCIFS_JVM_LEARN"));
+    taskMode = System.getenv("SCIFS_JVM_TASKS");
     keptSites = isLearning ? Verdicts.load(image) : null;
     nodes = new Node[size];
     for (int i = 0; i < size; i++) {
@@ -93,7 +97,7 @@ public final class Job {
               + "; set JAVA_HOME to the same JDK everywhere");
     }
     Clock.synchronize(job.clockOrigin);
-    job.processors.addOwn();
+    job.processors.addOwn(ownRank);
     rank = ownRank;
     size = ownSize;
     salt = (long) id.hashCode() << 44;

@@ -2,10 +2,8 @@ package scifs.jvm.job;
 
 import java.util.Arrays;
 import java.util.List;
-import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.ForkJoinWorkerThread;
 import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.object.Addresses;
@@ -25,9 +23,6 @@ final class Placement {
           "jdk.internal.vm.",
           "scifs.jvm.");
 
-  /** This many callers tell pools apart, even if one method of the program creates them all. */
-  private static final int POOL_CALLERS = 3;
-
   private Placement() {}
 
   /** A thread's rank, and the group in which the {@link Balancer} has counted it. */
@@ -41,32 +36,14 @@ final class Placement {
     private String site;
 
     private boolean isKept;
-    private boolean isScout;
-    private Trial trial;
 
     private Seat(String group, int required) {
-      this(group, required, 0);
-    }
-
-    private Seat(String group, int required, int ownQuota) {
       this.group = group;
-      this.countedRank = Job.current().balancer.add(group, required, ownQuota);
+      this.countedRank = Job.current().balancer.add(group, required);
     }
 
     int rank() {
       return isKept ? 0 : countedRank;
-    }
-
-    /** Returns null unless the thread must wait for a trial. */
-    Trial takeTrial() {
-      // The seat is about to be shared, and the trial belongs to this JVM.
-      Trial taken = trial;
-      trial = null;
-      return taken;
-    }
-
-    void keepIf(boolean mustStay) {
-      isKept |= mustStay;
     }
 
     /** Is called in the thread's own JVM. */
@@ -81,9 +58,6 @@ final class Placement {
 
     void release() {
       Job.current().balancer.remove(group, countedRank);
-      if (isScout) {
-        Trial.afterExitOfScout();
-      }
     }
   }
 
@@ -96,24 +70,17 @@ final class Placement {
     if (thread instanceof ServiceThread) {
       return null;
     }
+    if (context.role instanceof Worker) {
+      return new Seat("", Job.rank());
+    }
     StackTraceElement[] stack = new Throwable().getStackTrace();
     StackTraceElement caller = findCaller(stack);
     boolean isApplication =
         caller == null ? ThreadFields.stateOf(Thread.currentThread()) != null : !isJdk(caller);
-    // If the JDK submits a task to a shared pool, the worker that this starts is the application's.
-    // Such a worker has an address once the pool's changes have been published.
-    boolean isOfPool = isStartedByPool(stack);
-    if (!isApplication && isOfPool) {
-      Coherence.publish();
+    if (!isApplication) {
+      return Addresses.find(thread) == 0 ? null : new Seat("", Job.rank());
     }
-    if (!isApplication && Addresses.find(thread) == 0) {
-      return null;
-    }
-    if (!isApplication && !isOfPool) {
-      return new Seat("", Job.rank());
-    }
-    boolean isWorker = isOfPool || caller == null;
-    String group = isWorker ? withoutNumber(thread.getName()) : caller.toString();
+    String group = caller == null ? withoutNumber(thread.getName()) : caller.toString();
     PlacementRule rule = PlacementRule.find(thread.getName());
     if (rule != null) {
       return new Seat(group, rule.rank);
@@ -126,15 +93,12 @@ final class Placement {
         return new Seat(group, Job.rank());
       }
     }
-    Seat seat;
+    Seat seat = new Seat(group, context.preferredNode);
     if (Job.current().isLearning) {
-      String origin =
-          isWorker
-              ? Job.current().balancer.firstOrigin(group, describeCallers(stack, POOL_CALLERS))
-              : describeCallers(stack, 1);
-      seat = chooseForSite(thread, group, Sites.of(thread, origin));
-    } else {
-      seat = new Seat(group, context.preferredNode, ownQuota(thread));
+      String site = Sites.of(thread, caller);
+      seat.isKept = Arrays.asList(Job.current().keptSites).contains(site);
+      // A thread that serves a selector says nothing about the others of its site.
+      seat.site = seat.isKept || context.preferredNode < 0 ? site : null;
     }
     if (context.preferredNode >= 0
         && !seat.isKept
@@ -145,35 +109,11 @@ final class Placement {
     return seat;
   }
 
-  private static Seat chooseForSite(Thread thread, String group, String site) {
-    int preferred = ThreadContext.of(thread).preferredNode;
-    // A trial keeps its site before it ends, so it must be looked up first.
-    Trial trial = preferred < 0 ? Trial.running(site) : null;
-    boolean isKept = Arrays.asList(Job.current().keptSites).contains(site);
-    boolean isScout = !isKept && preferred < 0 && Trial.beginIfDue(site, thread);
-    Seat seat = new Seat(group, isScout ? 0 : preferred, ownQuota(thread));
-    seat.isKept = isKept;
-    seat.isScout = isScout;
-    seat.trial = trial;
-    // A thread that serves a selector says nothing about the other workers of its pool.
-    seat.site = isKept || preferred < 0 ? site : null;
-    return seat;
+  /** Returns a seat for the tasks of a worker. The workers of a pool usually have similar names. */
+  static Seat spread(Thread worker) {
+    return new Seat(withoutNumber(worker.getName()), -1);
   }
 
-  /**
-   * Returns how many workers of a pool this JVM takes before the next one goes elsewhere. Each
-   * worker of a {@code ForkJoinPool} starts the next, which is several times slower in another JVM.
-   */
-  private static int ownQuota(Thread thread) {
-    if (thread instanceof ForkJoinWorkerThread worker
-        && ForkJoinTask.getPool() == worker.getPool()) {
-      int share = (worker.getPool().getParallelism() + Job.size() - 1) / Job.size();
-      return Math.min(share, Processors.own());
-    }
-    return 0;
-  }
-
-  /** Any caller may start a pool's worker, so only its name tells which pool it belongs to. */
   private static String withoutNumber(String name) {
     int end = name.length();
     while (end > 0 && Character.isDigit(name.charAt(end - 1))) {
@@ -182,17 +122,7 @@ final class Placement {
     return name.substring(0, end);
   }
 
-  private static boolean isStartedByPool(StackTraceElement[] stack) {
-    for (StackTraceElement frame : stack) {
-      if (!frame.getClassName().startsWith("java.lang.")
-          && !frame.getClassName().startsWith("jdk.internal.vm.")) {
-        return frame.getClassName().startsWith("java.util.concurrent.");
-      }
-    }
-    return false;
-  }
-
-  private static void warnAboutStaying(String topic, Thread thread, int rank, String reason) {
+  static void warnAboutStaying(String topic, Thread thread, int rank, String reason) {
     if (Job.size() > 1) {
       String name = thread.getName();
       String prefix = withoutNumber(name);
@@ -213,7 +143,7 @@ final class Placement {
         && !group.getName().equals("VirtualThreads");
   }
 
-  /** Returns null if a pool's worker is starting another. */
+  /** Returns null if only the JDK's code is on the stack. */
   private static StackTraceElement findCaller(StackTraceElement[] stack) {
     for (StackTraceElement frame : stack) {
       if (!isIntermediary(frame)) {
@@ -221,19 +151,6 @@ final class Placement {
       }
     }
     return null;
-  }
-
-  /** Uses the names of files, because those of generated classes may differ between runs. */
-  private static String describeCallers(StackTraceElement[] stack, int count) {
-    StringBuilder callers = new StringBuilder();
-    int left = count;
-    for (StackTraceElement frame : stack) {
-      if (left > 0 && !isIntermediary(frame)) {
-        left--;
-        callers.append(' ').append(frame.getFileName()).append(':').append(frame.getLineNumber());
-      }
-    }
-    return callers.toString();
   }
 
   private static boolean isIntermediary(StackTraceElement frame) {

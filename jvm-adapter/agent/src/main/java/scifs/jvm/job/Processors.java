@@ -21,14 +21,14 @@ public final class Processors {
   /** The result in this JVM, or zero until it is known. */
   private static volatile int total;
 
-  private static int own;
+  /** The processors of one JVM. The set is equal for JVMs that run on the same ones. */
+  private record Share(String set, int count) {}
 
-  /** The keys are equal for JVMs that run on the same processors. */
-  private final Map<String, Integer> bySet = new HashMap<>();
-
+  private final Share[] byRank;
   private int missingJvms;
 
   Processors(int jvms) {
+    byRank = new Share[jvms];
     missingJvms = jvms;
   }
 
@@ -47,22 +47,16 @@ public final class Processors {
     return total;
   }
 
-  /** Returns the number of processors that this JVM had when it joined the job. */
-  static int own() {
-    return own;
-  }
-
   /** Adds the processors of this JVM, which must not have joined the job yet. */
-  void addOwn() throws IOException {
+  void addOwn(int rank) throws IOException {
     String set = read("/proc/sys/kernel/random/boot_id");
     for (String line : read("/proc/self/status").split("\n")) {
       if (line.startsWith("Cpus_allowed:")) {
         set = set.concat(line);
       }
     }
-    own = Runtime.getRuntime().availableProcessors();
     synchronized (this) {
-      bySet.put(set, own);
+      byRank[rank] = new Share(set, Runtime.getRuntime().availableProcessors());
       missingJvms--;
       notifyAll();
     }
@@ -74,16 +68,35 @@ public final class Processors {
     }
   }
 
-  private synchronized int awaitTotal() {
+  private synchronized Share[] awaitAll() {
     boolean isInterrupted = false;
     while (missingJvms > 0) {
       isInterrupted |= Job.waitUninterruptibly(this);
     }
     Job.restoreInterrupt(isInterrupted);
+    return byRank;
+  }
+
+  private int awaitTotal() {
+    Map<String, Integer> bySet = new HashMap<>();
     int sum = 0;
-    for (int count : bySet.values()) {
-      sum += count;
+    for (Share share : awaitAll()) {
+      sum += bySet.putIfAbsent(share.set, share.count) == null ? share.count : 0;
     }
     return sum;
+  }
+
+  /** Returns the processors of each rank. JVMs that run on the same ones divide them. */
+  int[] awaitEach() {
+    Share[] shares = awaitAll();
+    int[] counts = new int[shares.length];
+    for (int rank = 0; rank < shares.length; rank++) {
+      int jvms = 0;
+      for (Share other : shares) {
+        jvms += other.set.equals(shares[rank].set) ? 1 : 0;
+      }
+      counts[rank] = Math.max(1, shares[rank].count / jvms);
+    }
+    return counts;
   }
 }

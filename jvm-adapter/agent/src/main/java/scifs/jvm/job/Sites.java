@@ -14,15 +14,22 @@ final class Sites {
 
   private Sites() {}
 
-  static String of(Thread thread, String origin) {
+  /** The caller is the code that starts the thread, or null. */
+  static String of(Thread thread, StackTraceElement caller) {
+    // The name of a generated class may differ between runs, unlike that of its file.
+    String origin = caller == null ? "" : " " + caller.getFileName() + ":" + caller.getLineNumber();
     Runnable task = ThreadInternals.task(thread);
-    String type = (task != null ? task : thread).getClass().getName();
-    // The rest of a lambda's name differs between runs.
-    int lambda = type.indexOf("$$Lambda");
-    return generalize(thread.getName())
-        + '\t'
-        + (lambda < 0 ? type : type.substring(0, lambda))
-        + origin;
+    Class<?> type = (task != null ? task : thread).getClass();
+    return generalize(thread.getName()) + '\t' + nameOf(type) + origin;
+  }
+
+  /**
+   * A lambda is named after the class that contains it, because its own name differs between runs.
+   */
+  static String nameOf(Class<?> type) {
+    String name = type.getName();
+    int lambda = name.indexOf("$$Lambda");
+    return lambda < 0 ? name : name.substring(0, lambda);
   }
 
   static String patternOf(String site) {

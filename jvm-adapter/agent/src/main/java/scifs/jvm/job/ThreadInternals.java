@@ -4,12 +4,10 @@ import static scifs.jvm.runtime.monitor.ThreadFields.hasHolder;
 import static scifs.jvm.runtime.monitor.ThreadFields.holderOf;
 import static scifs.jvm.runtime.monitor.ThreadFields.offsetInHolder;
 
-import java.lang.ref.Reference;
 import java.security.AccessControlContext;
+import java.security.AccessController;
 import java.security.DomainCombiner;
 import java.security.ProtectionDomain;
-import java.util.ArrayList;
-import java.util.List;
 import javax.security.auth.Subject;
 import javax.security.auth.SubjectDomainCombiner;
 import jdk.internal.misc.Unsafe;
@@ -68,47 +66,32 @@ public final class ThreadInternals {
     }
   }
 
-  /**
-   * Returns references to the inheritable thread-local variables, each followed by its value, or
-   * null. The caller holds the heap's lock, under which a variable cannot get a new mirror.
-   */
-  static Object[] inherited(Thread thread) {
-    Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
-    if (map == null) {
-      return null;
-    }
-    List<Object> pairs = new ArrayList<>();
-    for (Object entry : (Object[]) Jdk.get(map, map.getClass(), "table")) {
-      if (entry != null) {
-        pairs.add(entry);
-        pairs.add(U.getReference(entry, U.objectFieldOffset(entry.getClass(), "value")));
-      }
-    }
-    return pairs.toArray();
-  }
-
-  static void inherit(Thread thread, Object[] pairs) {
-    for (int i = 0; pairs != null && i < pairs.length; i += 2) {
-      Object variable = ((Reference<?>) pairs[i]).get();
-      if (variable == null) {
-        continue;
-      }
-      Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
-      if (map == null) {
-        Jdk.set(thread, Thread.class, "inheritableThreadLocals", createMap(variable, pairs[i + 1]));
-      } else {
-        put(map, variable, pairs[i + 1]);
-      }
-    }
-  }
-
   /** Returns the subject that a thread has inherited, or null. Since JDK 24, none inherits one. */
   @SuppressWarnings("removal")
   static Subject subject(Thread thread) {
     if (Runtime.version().feature() >= 24) {
       return null;
     }
-    Object context = Jdk.get(thread, Thread.class, INHERITED_CONTEXT);
+    return subjectOf(Jdk.get(thread, Thread.class, INHERITED_CONTEXT));
+  }
+
+  /** Returns whether the current thread runs with a subject or scoped values of its stack. */
+  @SuppressWarnings("removal")
+  static boolean hasBindings() {
+    int version = Runtime.version().feature();
+    if (version < 24
+        && subjectOf(AccessController.getContext()) != subject(Thread.currentThread())) {
+      return true;
+    }
+    Object snapshot = version < 21 ? null : scopedValues();
+    return snapshot != null && Jdk.get(snapshot, snapshot.getClass(), "bindings") != null;
+  }
+
+  @Bridge("java/lang/ScopedValue.scopedValueBindings since 21")
+  private static native Object scopedValues();
+
+  @SuppressWarnings("removal")
+  private static Subject subjectOf(Object context) {
     Object combiner =
         context == null ? null : Jdk.get(context, AccessControlContext.class, "combiner");
     return combiner instanceof SubjectDomainCombiner ofSubject ? ofSubject.getSubject() : null;
@@ -142,15 +125,12 @@ public final class ThreadInternals {
   @Bridge("java/lang/Thread.interrupt()")
   public static native void interrupt(Thread thread);
 
+  @Bridge("java/lang/Thread.isInterrupted()")
+  static native boolean isInterrupted(Thread thread);
+
   @Bridge("java/lang/Thread.getState")
   static native Thread.State state(Thread thread);
 
   @Bridge("java/lang/Thread.getNextThreadIdOffset since 19")
   private static native long nextIdAddress();
-
-  @Bridge("java/lang/ThreadLocal$ThreadLocalMap.<init>(Ljava/lang/ThreadLocal;Ljava/lang/Object;)")
-  private static native Object createMap(Object variable, Object value);
-
-  @Bridge("java/lang/ThreadLocal$ThreadLocalMap.set(")
-  private static native void put(Object map, Object variable, Object value);
 }

@@ -36,8 +36,8 @@ final class ThreadState {
   /** Null for the main group. */
   ThreadGroup group;
 
-  /** Inheritable thread-local variables, each followed by its value. */
-  Object[] inherited;
+  /** The JDK's map of the inheritable thread-local variables, or null. */
+  Object inherited;
 
   /** The subject on whose behalf the thread was created, or null. */
   Subject subject;

@@ -1,5 +1,6 @@
 package scifs.jvm.job;
 
+import java.util.concurrent.locks.LockSupport;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.job.ThreadState.Phase;
 import scifs.jvm.patch.Bridge;
@@ -80,6 +81,7 @@ public final class Threads {
     state.priority = thread.getPriority();
     state.isDaemon = thread.isDaemon();
     state.id = ThreadInternals.id(thread);
+    state.stackSize = ThreadInternals.stackSize(thread);
     state.handler =
         (Thread.UncaughtExceptionHandler) Jdk.get(thread, Thread.class, "uncaughtExceptionHandler");
     state.contextLoader = (ClassLoader) Jdk.get(thread, Thread.class, "contextClassLoader");
@@ -88,8 +90,7 @@ public final class Threads {
     ThreadContext context = ThreadContext.of(thread);
     if (status == Thread.State.NEW && !context.isStarting) {
       state.task = ThreadInternals.task(thread);
-      state.stackSize = ThreadInternals.stackSize(thread);
-      state.inherited = ThreadInternals.inherited(thread);
+      state.inherited = Variables.inheritable(thread);
       state.subject = ThreadInternals.subject(thread);
       state.isInterrupted = ThreadFields.isInterrupted(thread);
     } else if (status == Thread.State.TERMINATED || context.hasExited) {
@@ -121,6 +122,10 @@ public final class Threads {
     // Starting a thread is a release.
     Epochs.poll();
     ThreadContext context = ThreadContext.of(thread);
+    if (Worker.enlist(thread) && startsUnshared(thread)) {
+      startWorker(thread);
+      return;
+    }
     Placement.Seat seat = Placement.choose(thread);
     if (seat == null && !startsUnshared(thread)) {
       seat = Placement.choose(thread);
@@ -143,35 +148,28 @@ public final class Threads {
     }
     // Only a shared group looks for its threads in other JVMs.
     Promotion.share(state.group);
-    Trial trial = seat.takeTrial();
     state.seat = seat;
     Job.current().threads.add(thread, state.id, state.isDaemon);
     state.node = Job.node(seat.rank());
     state.phase = Phase.STARTING;
-    if (trial == null && state.node.isHere()) {
+    if (state.node.isHere()) {
       launch(thread);
       return;
     }
-    Latecomers.beforeRemoteStart();
-    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
-    if (trial == null) {
-      dispatch(thread, false);
-    } else {
-      trial.startAfterwards(isKept -> dispatch(thread, isKept));
-    }
+    Latecomers.beginDelay();
+    ThreadInternals.forget(thread);
+    state.node.post(() -> launchLatecomer(thread));
   }
 
-  /** Sends a starting thread to the rank of its seat, unless a trial has kept it. */
-  private static void dispatch(Thread thread, boolean isKept) {
-    ThreadState state = stateOf(thread);
-    state.seat.keepIf(isKept);
-    Node node = Job.node(state.seat.rank());
-    state.node = node;
-    if (node.isHere()) {
-      launchLatecomer(thread);
-    } else {
-      ThreadInternals.forget(thread);
-      node.post(() -> launchLatecomer(thread));
+  /** The worker is shared only if another JVM needs it, because it parks faster until then. */
+  private static void startWorker(Thread thread) {
+    ThreadContext.of(thread).isCounted = true;
+    Job.current().threads.add(thread, ThreadInternals.id(thread), thread.isDaemon());
+    try {
+      startHere(thread);
+    } catch (Error e) {
+      Job.current().threads.remove(ThreadInternals.id(thread), thread.isDaemon());
+      throw e;
     }
   }
 
@@ -185,7 +183,7 @@ public final class Threads {
     }
   }
 
-  private static void startHere(Thread thread) {
+  static void startHere(Thread thread) {
     Epochs.register(ThreadContext.of(thread));
     try {
       startNatively(thread);
@@ -200,7 +198,7 @@ public final class Threads {
 
   private static Void launchLatecomer(Thread thread) {
     launch(thread);
-    Latecomers.afterRemoteStart();
+    Latecomers.endDelay();
     return null;
   }
 
@@ -210,7 +208,7 @@ public final class Threads {
     ThreadContext context = ThreadContext.of(thread);
     context.isCounted = true;
     ThreadInternals.configure(thread, state);
-    ThreadInternals.inherit(thread, state.inherited);
+    Variables.setInheritable(thread, state.inherited);
     state.inherited = null;
     ThreadInternals.setSubject(thread, state.subject);
     state.subject = null;
@@ -257,7 +255,8 @@ public final class Threads {
     ThreadContext context = ThreadContext.of(thread);
     context.markExited();
     Chatter.onExit(context.activity);
-    ThreadState state = stateOf(thread);
+    // The end of a stand-in is not that of the thread for which it has stood.
+    ThreadState state = context.role instanceof StandIn ? null : stateOf(thread);
     if (state != null && state.seat != null) {
       state.seat.release();
     }
@@ -286,7 +285,15 @@ public final class Threads {
   /** Returns whether the thread is shared and its local object is not the running one. */
   public static boolean isElsewhere(Thread thread) {
     ThreadState state = thread == Thread.currentThread() ? null : stateOf(thread);
-    return state != null && (state.phase != Phase.RUNNING || !state.node.isHere());
+    return state != null && (state.phase != Phase.RUNNING || !runsHere(thread, state));
+  }
+
+  /** A stand-in counts only for itself, and for the requests that its worker's JVM passes on. */
+  private static boolean runsHere(Thread thread, ThreadState state) {
+    Thread current = Thread.currentThread();
+    return thread == current
+        || state.node.isHere()
+        || ThreadContext.of(current).addressee == thread;
   }
 
   @Intercept(value = "java/lang/Thread.interrupt()", when = "isElsewhere")
@@ -351,7 +358,7 @@ public final class Threads {
         return state.isInterrupted;
       }
     }
-    return state.node.call(() -> ThreadFields.isInterrupted(thread));
+    return state.node.call(() -> ThreadInternals.isInterrupted(thread));
   }
 
   @Intercept(
@@ -369,7 +376,7 @@ public final class Threads {
       return phase == Phase.NEW
           ? Thread.State.NEW
           : phase == Phase.STARTING ? Thread.State.RUNNABLE : Thread.State.TERMINATED;
-    } else if (state != null && !state.node.isHere()) {
+    } else if (state != null && !runsHere(thread, state)) {
       return state.node.call(() -> ThreadInternals.state(thread));
     }
     ThreadContext context = ThreadContext.find(thread);
@@ -385,7 +392,7 @@ public final class Threads {
 
   @Intercept(value = "java/util/concurrent/locks/LockSupport.getBlocker", when = "blocksElsewhere")
   public static Object getBlocker(Thread thread) {
-    return stateOf(thread).node.call(() -> Jdk.get(thread, Thread.class, "parkBlocker"));
+    return stateOf(thread).node.call(() -> LockSupport.getBlocker(thread));
   }
 
   @Redirect("jdk/internal/misc/Unsafe.park")

@@ -179,6 +179,9 @@ public final class ClassRewriter {
       method.instructions.insertBefore(end, setStringState(Names.STRING_UNKNOWN));
     }
     patches.apply(node.name, method);
+    if (overridesRunOfThread(method)) {
+      patches.interceptOverride(Names.THREAD, node.name, method);
+    }
     boolean isCalledOnInstance = (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
     boolean isForwarded = info.isForwarded() || Policy.isForwarded(node.name, method.name);
     if (isForwarded && isCalledOnInstance && method.instructions.size() > 0) {
@@ -193,6 +196,13 @@ public final class ClassRewriter {
         generated.add(Guards.duplicate(method));
       }
     }
+  }
+
+  private boolean overridesRunOfThread(MethodNode method) {
+    return method.name.equals("run")
+        && (method.access & ACC_STATIC) == 0
+        && info.superclass != null
+        && hierarchy.isSubclass(info.superclass.name, Names.THREAD);
   }
 
   /** Returns code for a method of {@code String}. It works before {@code Unsafe} does. */

@@ -42,6 +42,7 @@ public final class Names {
   public static final int HEADER_BYTES = 32;
 
   public static final String OBJECT = "java/lang/Object";
+  static final String THREAD = "java/lang/Thread";
   static final String STRING = "java/lang/String";
   static final String STACK_OVERFLOW = "java/lang/StackOverflowError";
   static final String WEAK_REFERENCE = "java/lang/ref/WeakReference";

@@ -135,6 +135,19 @@ public final class Patches {
     }
   }
 
+  /** Gives a method the interceptions of the one that it overrides. */
+  void interceptOverride(String declaring, String owner, MethodNode method) {
+    for (Patch patch : byOwner.getOrDefault(declaring, List.of())) {
+      if (patch.kind.equals("Intercept")
+          && patch.matches(method.access, method.name, method.desc)
+          && method.instructions.size() > 0) {
+        Code prologue = new Code();
+        intercept(prologue, method, Code.parametersOf(owner, method.access, method.desc), patch);
+        method.instructions.insert(prologue.instructions);
+      }
+    }
+  }
+
   /** Calls a hook whose first {@code pushed} arguments are on the stack. */
   private static void call(
       Code code, Type[] parameters, Patch patch, String name, String descriptor, int pushed) {

@@ -99,6 +99,7 @@ public final class Changes {
     synchronized (Heap.LOCK) {
       try {
         markDirty(mirror, Addresses.find(mirror), number);
+        Footprint.afterStore(mirror, Addresses.find(mirror), number);
       } catch (OutOfMemoryError e) {
         Overflows.note();
         throw e;
@@ -150,20 +151,13 @@ public final class Changes {
   /** Cleans the first dirty block for the epoch that is about to start. */
   static void cleanFirst(long epoch) {
     Block block = dirty;
-    dropFirst();
+    dirty = block.next;
+    dirtyCount--;
     block.epoch = epoch;
     block.next = recent;
     recent = block;
     recentCount++;
     U.putByte(flagOf(block.start()), hashOf(epoch));
-  }
-
-  /**
-   * Forgets the first dirty block. Its flag stays set, so further stores do not record it again.
-   */
-  static void dropFirst() {
-    dirty = dirty.next;
-    dirtyCount--;
   }
 
   /** Adds the blocks that were cleaned after one epoch and before another. */
@@ -273,6 +267,10 @@ public final class Changes {
     long[] entries = unlogged.toSortedSet();
     unlogged = new Longs();
     return entries;
+  }
+
+  static boolean hasUnlogged() {
+    return unlogged.size() > 0;
   }
 
   static boolean hasManyUnlogged() {

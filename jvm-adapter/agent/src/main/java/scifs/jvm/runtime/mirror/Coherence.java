@@ -243,9 +243,21 @@ public final class Coherence {
     return Refreshes.applied();
   }
 
-  public static void catchUpTo(long position) {
+  /** Returns the latest promise that this JVM has kept. A later {@link #position} covers it. */
+  public static long keptPromise() {
+    return Stamps.promise(Peers.rank(), Publication.publishedEpoch());
+  }
+
+  /** Follows a message from another JVM, which has its kept promise and then its position. */
+  public static void catchUpTo(long keptPromise, long position) {
     if (position > Refreshes.applied()) {
       catchUp();
+    }
+    if (!Peers.isLasting() && !isSatisfied(keptPromise)) {
+      synchronized (Heap.LOCK) {
+        int rank = Stamps.rankOf(keptPromise);
+        fulfilled[rank] = Math.max(fulfilled[rank], Stamps.epochOf(keptPromise));
+      }
     }
   }
 

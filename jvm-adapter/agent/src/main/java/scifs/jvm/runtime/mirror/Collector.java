@@ -96,10 +96,6 @@ public final class Collector implements Runnable {
   }
 
   private static void discardUnusedMirrors() {
-    synchronized (Heap.LOCK) {
-      // A claim keeps its array alive.
-      Workspaces.giveUpAll();
-    }
     Cycles.prepareCollection();
     // Outdated references, in the heap or in a mirror, would keep garbage alive.
     Publication.attempt();

@@ -23,6 +23,7 @@ import scifs.jvm.runtime.type.StaticFields;
  */
 final class Demand {
   private static final String ADAPTER = "scifs.jvm.";
+  private static final String THREAD_LOCAL_ENTRY = "java.lang.ThreadLocal$ThreadLocalMap$Entry";
 
   /** Sharing this many objects takes about three times as long as a request. */
   private static final int LONG_ARRAY_ELEMENTS_MIN = 1024;
@@ -109,10 +110,7 @@ final class Demand {
     return edge;
   }
 
-  /**
-   * Saves the requests that nearly every program would make. It also gives each worker of a shared
-   * pool an address, without which the worker would count as the JDK's own and not be spread.
-   */
+  /** Saves the requests that nearly every program would make. */
   private static boolean isAlwaysNeeded(Object object, Object holder) {
     Class<?> type = object.getClass();
     boolean isValue =
@@ -125,8 +123,16 @@ final class Demand {
         type.getClassLoader() == null
             && holder instanceof SharedObject
             && !(holder instanceof StaticFields)
-            && holder.getClass().getClassLoader() == null;
+            && holder.getClass().getClassLoader() == null
+            && !concernsOneThread(object, holder);
     return Peers.exist() && (isValue || isPart || type.getName().startsWith(ADAPTER));
+  }
+
+  /** A worker, its pool and the values of its variables are rarely used by a second JVM. */
+  static boolean concernsOneThread(Object object, Object holder) {
+    return object instanceof Thread
+        || holder instanceof Thread
+        || holder.getClass().getName().equals(THREAD_LOCAL_ENTRY);
   }
 
   /** Learns from a request for a handle, and returns the handles that are likely to be next. */

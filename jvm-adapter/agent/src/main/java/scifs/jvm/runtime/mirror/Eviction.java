@@ -58,7 +58,6 @@ final class Eviction {
 
   static void evictAll() {
     synchronized (Heap.LOCK) {
-      Workspaces.giveUpAll();
       Deferrals.giveUpAll();
     }
     evict(address -> true);

@@ -46,7 +46,6 @@ final class Housekeeper implements Runnable {
         Pressure.measure();
         Eviction.evictIfRefreshesCostMore();
         exchangeIfDue();
-        Workspaces.askForClaims();
         // A publication under the heap's lock starts no helper, and there may be no later one.
         Handovers.startHelpers();
       } catch (OutOfMemoryError e) {

@@ -2,7 +2,7 @@ package scifs.jvm.runtime.mirror;
 
 import java.util.HashMap;
 import java.util.Map;
-import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
@@ -20,13 +20,12 @@ public final class Latecomers {
   /** A thread that keeps returning to a wait, as a timer does, needs no more time. */
   private static final int WAITS_MAX = 4;
 
-  /** In a count, a start weighs more than all late threads, so the two cannot cancel each other. */
-  private static final int START_WEIGHT = 1 << 20;
+  /** In a count, a delay weighs more than all late threads, so the two cannot cancel each other. */
+  private static final int DELAY_WEIGHT = 1 << 20;
 
-  /**
-   * The threads that this JVM has asked others to start, less those that it has started for them.
-   */
-  private static final AtomicInteger STARTING = new AtomicInteger();
+  // A thread or a task is delayed until it runs, so its delay may end in another JVM.
+  private static final AtomicLong DELAYS_BEGUN = new AtomicLong();
+  private static final AtomicLong DELAYS_ENDED = new AtomicLong();
 
   /** The latest watch of each sleeper, by its page for parking. */
   private static final Map<Long, Latecomers> BY_SLEEPER = new HashMap<>();
@@ -67,16 +66,21 @@ public final class Latecomers {
     this.quotaNanos = quotaNanos;
   }
 
-  public static void beforeRemoteStart() {
-    STARTING.incrementAndGet();
+  public static void beginDelay() {
+    DELAYS_BEGUN.incrementAndGet();
   }
 
-  public static void afterRemoteStart() {
-    STARTING.decrementAndGet();
+  public static void endDelay() {
+    DELAYS_ENDED.incrementAndGet();
+  }
+
+  /** Returns how many threads and tasks this JVM has delayed so far. */
+  static long delays() {
+    return DELAYS_BEGUN.get();
   }
 
   /**
-   * Returns the number of late threads, including the balance of starts. Only the sum over all JVMs
+   * Returns the number of late threads, including the balance of delays. Only the sum over all JVMs
    * has a meaning. A sleep is identified by its thread's page and by the time at which it ended.
    */
   static int count(long sleeper, long sleepEnd, long quotaNanos) {
@@ -89,7 +93,8 @@ public final class Latecomers {
         watch = new Latecomers(sleepEnd, quotaNanos);
         BY_SLEEPER.put(sleeper, watch);
       }
-      int count = STARTING.get() * START_WEIGHT;
+      long ended = DELAYS_ENDED.get();
+      int count = (int) (DELAYS_BEGUN.get() - ended) * DELAY_WEIGHT;
       for (ThreadContext context : Epochs.threads()) {
         count += watch.isLate(context) ? 1 : 0;
       }

@@ -152,8 +152,7 @@ public final class Materializer {
   private static boolean isAtHand(long address, HeapType type) {
     return Coherence.isSatisfied(Stamps.at(address))
         && (type.kind != Kind.INSTANCE || type.shape.isInitialized())
-        && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN
-        && !(type.kind == Kind.ARRAY && Workspaces.mayBeWithheld(address));
+        && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN;
   }
 
   private static long replicatedElementBytes(long address, HeapType type) {
@@ -177,9 +176,6 @@ public final class Materializer {
       HeapType type = HeapType.resolve(address);
       // This also fetches the state of a handle.
       Coherence.acquire(address);
-      if (type.kind == Kind.ARRAY) {
-        Workspaces.retrieve(address);
-      }
       long bytes = replicatedElementBytes(address, type);
       if (bytes >= PREFETCH_BYTES_MIN) {
         Native.prefetch(address, Header.BYTES + bytes);

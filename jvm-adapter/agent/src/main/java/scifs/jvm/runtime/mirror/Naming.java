@@ -81,23 +81,33 @@ final class Naming {
       if (phase != Phase.FROZEN) {
         Exports.onPublished(object);
       }
-      if (phase == Phase.NAMED && Demand.edgeTo(object, holder, field).isWanted()) {
-        wantHandle(address);
+      if (phase == Phase.NAMED) {
+        boolean isResult = isResult(object, holder, parent);
+        if (isResult || Demand.edgeTo(object, holder, field).isWanted()) {
+          wantHandle(address, isResult);
+        }
       }
       return address;
     }
     Origin origin = new Origin(holder, field, parent);
+    origin.isResult = isResult(object, holder, parent);
     assignments++;
     address = assign(object, origin);
     if (Addresses.phaseOf(object) == Phase.NAMED) {
       Demand.Edge edge = Demand.edgeTo(object, holder, field);
-      if (edge.isWanted()) {
+      if (origin.isResult || edge.isWanted()) {
         want(new Item(object, address, origin));
       } else {
         Exports.addHandle(address, object, origin, edge);
       }
     }
     return address;
+  }
+
+  private static boolean isResult(Object object, Object holder, Origin parent) {
+    return parent != null
+        && parent.isResult
+        && (holder == null || !Demand.concernsOneThread(object, holder));
   }
 
   private static void want(Item item) {
@@ -107,10 +117,15 @@ final class Naming {
 
   /** Does nothing unless the address is that of a handle. */
   static void wantHandle(long address) {
+    wantHandle(address, false);
+  }
+
+  private static void wantHandle(long address, boolean isResult) {
     Object object = Mirrors.peek(address);
     Origin origin = Exports.removeHandle(address);
     if (object != null && origin != null) {
       Mirrors.find(address);
+      origin.isResult = isResult;
       want(new Item(object, address, origin));
     }
   }

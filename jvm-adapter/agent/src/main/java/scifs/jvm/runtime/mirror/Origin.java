@@ -28,6 +28,15 @@ final class Origin {
   /** The {@link Allocator}'s group for the object and for what is first reached from it. */
   int group;
 
+  /** The object is among the {@link Results} of a task, and so is what it refers to. */
+  boolean isResult;
+
+  static Origin ofResults() {
+    Origin origin = new Origin(null, null, null);
+    origin.isResult = true;
+    return origin;
+  }
+
   Origin(Object holder, Field field, Origin parent) {
     boolean isStatic = holder instanceof StaticFields;
     this.holder = holder == null || isStatic ? null : holder.getClass();

@@ -58,6 +58,8 @@ final class Publication implements LongSupplier {
   /** The latest publication has left wanted objects for the next one. */
   private static volatile boolean hasBacklog;
 
+  private static volatile long publishedEpoch;
+
   private final Extent extent;
 
   /** An object that must be shared, or null, and the reference to it if there is one. */
@@ -122,6 +124,10 @@ final class Publication implements LongSupplier {
     complete(new Publication(Extent.PORTION, requested, null, null), false);
   }
 
+  static long publishedEpoch() {
+    return publishedEpoch;
+  }
+
   static boolean hasBacklog() {
     return hasBacklog;
   }
@@ -169,7 +175,12 @@ final class Publication implements LongSupplier {
       }
       boolean hasShared = runRounds(inspected);
       FreshPages.logFilled();
-      writeLog(hasShared);
+      // Another JVM waits only for a portion. It gets the epoch of the others with a message, or
+      // asks for it, so new objects alone need not move the log's page.
+      if (extent == Extent.PORTION || Changes.hasUnlogged() || Peers.isLasting()) {
+        writeLog(hasShared);
+      }
+      publishedEpoch = Epochs.current();
       isComplete = true;
     } catch (RuntimeException e) {
       // The heap is full. A block that stayed dirty would keep its mirror, which may be garbage.
@@ -255,12 +266,8 @@ final class Publication implements LongSupplier {
     int first = inspected.size();
     long epoch = Epochs.current() + 1;
     for (Block block = Changes.firstDirty(); block != null; block = Changes.firstDirty()) {
-      if (Workspaces.isWithheld(block)) {
-        Changes.dropFirst();
-      } else {
-        inspected.add(block);
-        Changes.cleanFirst(epoch);
-      }
+      inspected.add(block);
+      Changes.cleanFirst(epoch);
     }
     Epochs.advance(hasFrozen || inspected.size() > first, hasFrozen);
     Changes.addRecent(Epochs.takeLag(), epoch, inspected);

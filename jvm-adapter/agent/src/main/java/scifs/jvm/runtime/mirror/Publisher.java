@@ -68,9 +68,7 @@ final class Publisher implements Runnable {
     long number = wordAt(message, Requests.NUMBER);
     boolean isGranted = true;
     try {
-      if (kind == Kind.CLAIM) {
-        Parker.setResult(page, Requests.resultOf(number, grant((int) operand, message)));
-      } else if (kind == Kind.COUNT_LATECOMERS) {
+      if (kind == Kind.COUNT_LATECOMERS) {
         int count = Latecomers.count(page, operand, wordAt(message, Requests.WORDS));
         Parker.setResult(page, Requests.resultOf(number, count));
       } else if (kind == Kind.NAME) {
@@ -96,24 +94,12 @@ final class Publisher implements Runnable {
     return U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + offset);
   }
 
-  private static int grant(int rank, byte[] message) {
-    long[] addresses = new long[(message.length - PAYLOAD - Requests.WORDS) / Long.BYTES];
-    for (int i = 0; i < addresses.length; i++) {
-      addresses[i] = wordAt(message, Requests.WORDS + i * Long.BYTES);
-    }
-    synchronized (Heap.LOCK) {
-      return Workspaces.grant(rank, addresses);
-    }
-  }
-
   private static void serve(Kind kind, long operand) {
     Object requested = null;
     synchronized (Heap.LOCK) {
       if (kind == Kind.SHARE) {
         requested = Mirrors.find(operand);
         Naming.wantRequested(operand);
-      } else if (kind == Kind.RETRIEVE) {
-        Workspaces.giveUp(operand);
       } else if (kind != Kind.PUBLISH && !hasDirtyFlag(kind == Kind.PUBLISH_FLAGS)) {
         return;
       }

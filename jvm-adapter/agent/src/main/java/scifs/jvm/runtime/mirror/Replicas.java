@@ -238,7 +238,6 @@ final class Replicas {
       }
     } else if (block.layout == null) {
       publishElements(block);
-      Workspaces.afterPublishing(block);
     } else {
       publishFields(block);
     }

@@ -34,10 +34,6 @@ final class Requests {
     PUBLISH_TOUCHED_FLAGS,
     /** Count the late threads for the sleep in the operand, with the quota that follows. */
     COUNT_LATECOMERS,
-    /** Grant the claims of the rank in the operand on the arrays that follow. */
-    CLAIM,
-    /** Publish an array that may be withheld. */
-    RETRIEVE,
     /** Replace the voucher in the field at the operand, and share the array that it stands for. */
     NAME,
     STOP
@@ -128,12 +124,6 @@ final class Requests {
     return verdict;
   }
 
-  /** Returns a bit for each of the arrays whose claim a rank has granted. */
-  static int claim(int rank, long[] addresses) {
-    long number = NUMBERS.incrementAndGet();
-    return send(rank, Kind.CLAIM, Peers.rank(), number, addresses) ? awaitResult(number, 0) : 0;
-  }
-
   private static int awaitResult(long number, int fallback) {
     if (awaitVerdict(number) != number) {
       return fallback;
@@ -145,11 +135,6 @@ final class Requests {
 
   static long resultOf(long number, int value) {
     return number << Integer.SIZE | Integer.toUnsignedLong(value);
-  }
-
-  /** Returns once a rank has published an array that it may have withheld. */
-  static void askForWorkspace(int rank, long array) {
-    askUntilAnswered(rank, Kind.RETRIEVE, array);
   }
 
   /** Returns once a rank has replaced the voucher that it has left in a field. */

@@ -40,10 +40,6 @@ final class Roots {
     PINNED.remove(address);
   }
 
-  static boolean isPinned(long address) {
-    return PINNED.contains(address);
-  }
-
   static void addPinned(Longs roots) {
     roots.addAll(PINNED);
   }

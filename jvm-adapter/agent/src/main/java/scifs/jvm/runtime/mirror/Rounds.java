@@ -70,10 +70,6 @@ class Rounds {
     }
   }
 
-  final synchronized boolean isRunning() {
-    return isRunning;
-  }
-
   /** Returns the number of the first round that can serve the caller. */
   private synchronized long arrive(long demand) {
     nextDemand = Math.max(nextDemand, demand);

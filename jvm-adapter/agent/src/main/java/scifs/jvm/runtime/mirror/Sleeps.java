@@ -52,6 +52,10 @@ public final class Sleeps {
   public static void finish() {
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     context.isOversleeping = true;
+    // Submitting a task to a pool synchronizes on nothing shared, but may still have delayed it.
+    long delays = Latecomers.delays();
+    context.mayHaveHandedOver |= delays != context.delaysAtLastSleep;
+    context.delaysAtLastSleep = delays;
     try {
       if (context.mayHaveHandedOver && Peers.answering() > 0 && !Thread.holdsLock(Heap.LOCK)) {
         prolong(context);
@@ -61,11 +65,6 @@ public final class Sleeps {
       context.isOversleeping = false;
       context.mayHaveHandedOver = false;
     }
-  }
-
-  /** Returns whether a thread of this JVM is prolonging its sleep. */
-  public static boolean isWaitingForThreads() {
-    return WATCHES.isRunning();
   }
 
   private static void prolong(ThreadContext context) {

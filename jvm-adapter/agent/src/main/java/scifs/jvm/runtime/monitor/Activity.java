@@ -16,9 +16,6 @@ public final class Activity {
   /** The calls and hand-overs that would be exchanges if the thread ran in another JVM. */
   public long handovers;
 
-  /** The calls of native methods that would be forwarded if the thread ran in another JVM. */
-  public long nativeCalls;
-
   /** The kernel's ID of the thread, or zero until the thread has called {@link #identify}. */
   public int kernelId;
 

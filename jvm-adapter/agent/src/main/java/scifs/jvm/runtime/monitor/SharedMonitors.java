@@ -13,6 +13,7 @@ import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.Pins;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Phase;
 
 /** Locks and unlocks the monitors of shared objects, with the mutex in the object's header. */
 public final class SharedMonitors {
@@ -121,7 +122,21 @@ public final class SharedMonitors {
 
   @Redirect("java/lang/Thread.holdsLock")
   public static boolean holdsLock(Object object) {
-    return holdOf(object) != null || Thread.holdsLock(object);
+    return ownOrLentHoldOf(object) != null || Thread.holdsLock(object);
+  }
+
+  /** Like {@link #holdOf}, but the hold may be that of the thread for which this one runs. */
+  static Hold ownOrLentHoldOf(Object object) {
+    Hold hold = holdOf(object);
+    ThreadContext context = ThreadContext.find(Thread.currentThread());
+    boolean mayBeLent = hold == null && object != null && context != null && context.lender != null;
+    long address = mayBeLent ? Addresses.find(object) : 0;
+    boolean isShared = address != 0 && Addresses.phaseOf(object) == Phase.SHARED;
+    if (isShared && isLent(context, object, address)) {
+      hold = new Hold(object, address, null);
+      hold.isLent = true;
+    }
+    return hold;
   }
 
   /** Returns null unless the current thread holds the object's shared monitor. */
@@ -215,9 +230,7 @@ public final class SharedMonitors {
       return;
     }
     remove(context, hold);
-    if (hold.isLent) {
-      wakeNotified(hold);
-    } else {
+    if (!hold.isLent) {
       unlock(context, hold);
     }
   }

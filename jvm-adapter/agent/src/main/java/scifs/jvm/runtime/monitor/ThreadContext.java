@@ -89,6 +89,27 @@ public final class ThreadContext {
   /** When the thread has started its latest sleep. */
   public long sleepStart;
 
+  /** The number of threads and tasks that its JVM had delayed when its latest sleep ended. */
+  public long delaysAtLastSleep;
+
+  /** The thread's role as the worker of a pool or as the stand-in of one, or null. */
+  public volatile Object role;
+
+  /** The thread is running a task or a part of a parallel stream, so nested ones do not count. */
+  public boolean isInTask;
+
+  /** What watches the stores of a stand-in's current task, or null. */
+  public Object footprint;
+
+  /** The thread keeps the application's thread-local variables apart from the JDK's. */
+  public boolean hasTravelled;
+
+  /** The page with the thread's permit if that is not its own, because it is a stand-in. */
+  public long pageOfWorker;
+
+  /** The stand-in for which this thread is serving a request from the worker's JVM, or null. */
+  public Thread addressee;
+
   /** The thread runs the application's main method. */
   public boolean isMain;
 
@@ -174,6 +195,11 @@ public final class ThreadContext {
     }
   }
 
+  /** Returns the page with the permit of {@code LockSupport}. */
+  long permitPage() {
+    return pageOfWorker != 0 ? pageOfWorker : page();
+  }
+
   /** Returns the thread's state if it is blocked in the adapter, or null. */
   public Thread.State blockedState() {
     return blockedState;
@@ -195,7 +221,7 @@ public final class ThreadContext {
    */
   public synchronized void wake() {
     if (page != 0) {
-      Parker.signal(page, Parker.PERMIT);
+      Parker.signal(permitPage(), Parker.PERMIT);
       Parker.signal(page, Parker.NOTIFICATION);
       Parker.wake(page);
     }

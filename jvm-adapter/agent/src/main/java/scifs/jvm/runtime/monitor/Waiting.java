@@ -31,7 +31,7 @@ public final class Waiting {
 
   @Redirect("java/lang/Object.notify")
   public static void notifyOne(Object object) {
-    Hold hold = SharedMonitors.holdOf(object);
+    Hold hold = SharedMonitors.ownOrLentHoldOf(object);
     if (hold == null) {
       object.notify();
       return;
@@ -49,7 +49,7 @@ public final class Waiting {
 
   @Redirect("java/lang/Object.notifyAll")
   public static void notifyEach(Object object) {
-    Hold hold = SharedMonitors.holdOf(object);
+    Hold hold = SharedMonitors.ownOrLentHoldOf(object);
     if (hold == null) {
       object.notifyAll();
     } else if (U.getInt(hold.address + Header.WAITERS) != 0) {
@@ -63,11 +63,16 @@ public final class Waiting {
   }
 
   private static void wakeLater(Hold hold, long page) {
+    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
+    if (hold.isLent) {
+      // Another thread will unlock the mutex, and does not know of this notification.
+      Parker.signal(page, Parker.NOTIFICATION);
+      return;
+    }
     if (hold.notified == null) {
       hold.notified = new Longs();
     }
     hold.notified.add(page);
-    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
     hold.notifiesOtherJvm |= !Parker.isOwn(page);
   }
 
@@ -85,7 +90,7 @@ public final class Waiting {
   public static void await(Object object, long millis, int nanos) throws InterruptedException {
     // The JDK's own method throws the exceptions for invalid arguments.
     boolean isValid = millis >= 0 && nanos >= 0 && nanos <= 999_999;
-    Hold hold = isValid ? SharedMonitors.holdOf(object) : null;
+    Hold hold = isValid ? SharedMonitors.ownOrLentHoldOf(object) : null;
     if (hold != null) {
       awaitShared(hold, timeoutNanos(millis, nanos));
     } else if (isValid && Marks.isActive() && Thread.holdsLock(object)) {
@@ -259,7 +264,7 @@ public final class Waiting {
     }
     boolean isForever = !isAbsolute && time == 0;
     boolean hasExpired = !isForever && nanos <= 0;
-    long word = context.page() + Parker.PERMIT;
+    long word = context.permitPage() + Parker.PERMIT;
     if (hasExpired || ThreadFields.isInterrupted(Thread.currentThread())) {
       // Like the JVM, consume the permit even without sleeping.
       U.putIntVolatile(null, word, 0);
