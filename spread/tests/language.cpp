@@ -61,10 +61,28 @@ static void cancellation_unwinds_the_vdso() {
     }
 }
 
+struct CopiedByTask {
+    int value = 1;
+    CopiedByTask() = default;
+    CopiedByTask(const CopiedByTask &other) {
+        int *copy = &value, original = other.value;
+#pragma omp task
+        *copy = original + 1;
+#pragma omp taskwait
+    }
+};
+
+static void constructor_of_a_task_may_wait_for_tasks() {
+    CopiedByTask object;
+#pragma omp task firstprivate(object)
+    CHECK(object.value == 2);
+#pragma omp taskwait
+}
+
 int main(int, char **argv) {
     const scenario scenarios[] = {
         SCENARIO(streams), SCENARIO(exceptions), SCENARIO(lazy_initialization),
-        SCENARIO(cancellation_unwinds_the_vdso),
+        SCENARIO(cancellation_unwinds_the_vdso), SCENARIO(constructor_of_a_task_may_wait_for_tasks),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
 }

@@ -1,4 +1,4 @@
-/* Code that needs more of OpenMP than the library of SciFS has. The compiler's options choose what.
+/* Code that uses tasks, or more of OpenMP than the library of SciFS has. The compiler's options choose what.
  *
  * It can be linked as a program, or as a library for plain.c. */
 #include "scenario.h"

@@ -193,6 +193,11 @@ pub mod call {
     pub const FAIL: i64 = BOARD + 6;
     /// Takes the ID of a clock, and returns its time on rank 0 in nanoseconds. It moves no page.
     pub const CLOCK: i64 = BOARD + 7;
+    /// Takes the first three arguments of [`MEET`]. The party's present or next wait there ends with [`ROUSED`].
+    pub const ROUSE: i64 = BOARD + 8;
+
+    /// The result of [`MEET`] if the round is not complete. The party still counts as having reached it.
+    pub const ROUSED: usize = isize::MAX as usize;
 }
 
 /// A value that shares its pages with no other.
@@ -232,8 +237,6 @@ pub struct Machine {
     pub is_memory_shared: AtomicBool,
     /// Some of the private memory has been paged out. Only speed depends on it.
     pub is_memory_paged: AtomicBool,
-    /// The program keeps its own OpenMP runtime, to which the library's `GOMP_parallel` must pass its calls.
-    pub has_own_openmp: AtomicBool,
     /// The user has set `OMP_NUM_THREADS`, and not a program that starts one worker for each CPU.
     pub has_thread_count: AtomicBool,
     /// The threads of each rank. Some ranks may have none.

@@ -9,7 +9,9 @@ use std::ptr;
 
 use crate::controls::{Controls, ENVIRONMENT};
 use crate::loops::{Cursor, Work};
-use crate::team::{self, Member, Scratch};
+use crate::scratch::{self, Scratch};
+use crate::tasks::Tasks;
+use crate::team::Member;
 
 thread_local! {
     static CURRENT: Cell<*const Frame<'static>> = const { Cell::new(ptr::null()) };
@@ -35,20 +37,12 @@ pub(crate) struct Position {
     pub(crate) nesting: Nesting,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Task {
-    pub(crate) controls: Controls,
-    pub(crate) is_final: bool,
-    /// An address on the stack that identifies an explicit task.
-    identity: Option<usize>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Frame<'a> {
     pub(crate) position: Position,
     /// `None` in a team of one.
     pub(crate) member: Option<&'a Member>,
-    pub(crate) task: Cell<Task>,
+    pub(crate) tasks: Tasks<'a>,
     cursor: RefCell<Cursor>,
     scratch: RefCell<Option<Scratch>>,
 }
@@ -68,15 +62,16 @@ impl<'a> Frame<'a> {
             Some(member) => Position { number: member.number, team_size: member.size, nesting },
             None => Position { number: 0, team_size: 1, nesting },
         };
-        let task = Cell::new(Task { controls, is_final: false, identity: None });
-        Self { position, member, task, cursor: RefCell::default(), scratch: RefCell::default() }
+        let tasks = Tasks::new(member, nesting.level > 0, controls);
+        Self { position, member, tasks, cursor: RefCell::default(), scratch: RefCell::default() }
     }
 
     /// Makes this the thread's frame while `body` runs.
-    pub(crate) fn enter(&self, body: impl FnOnce()) {
+    pub(crate) fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
         let outer = CURRENT.replace(ptr::from_ref(self).cast());
-        body();
+        let result = body();
         CURRENT.set(outer);
+        result
     }
 
     /// Describes a region that this thread starts.
@@ -97,32 +92,21 @@ impl<'a> Frame<'a> {
     }
 
     pub(crate) fn controls(&self) -> Controls {
-        self.task.get().controls
+        self.tasks.current.borrow().controls
     }
 
     pub(crate) fn change_controls(&self, change: impl FnOnce(&mut Controls)) {
-        let mut task = self.task.get();
-        change(&mut task.controls);
-        self.task.set(task);
+        change(&mut self.tasks.current.borrow_mut().controls);
     }
 
     pub(crate) fn task_identity(&self) -> usize {
-        self.task.get().identity.unwrap_or(ptr::from_ref(self) as usize)
-    }
-
-    /// Runs an explicit task at once. That satisfies all of its dependences, because its elders have
-    /// finished.
-    pub(crate) fn run_task(&self, is_final: bool, body: impl FnOnce()) {
-        let parent = self.task.get();
-        let identity = Some(&raw const parent as usize);
-        self.task.set(Task { is_final: is_final || parent.is_final, identity, ..parent });
-        body();
-        self.task.set(parent);
+        self.tasks.current.borrow().identity.unwrap_or(ptr::from_ref(self) as usize)
     }
 
     pub(crate) fn barrier(&self) {
+        self.tasks.await_all();
         if let Some(member) = self.member {
-            member.barrier();
+            member.barrier(&|task| self.tasks.help(task));
         }
     }
 
@@ -142,7 +126,11 @@ impl<'a> Frame<'a> {
 
     /// Returns the address of memory that the team shares, and that is valid until the next call.
     pub(crate) fn scratch(&self, bytes: usize) -> usize {
-        let scratch = self.member.map_or_else(|| team::new_scratch(bytes), |member| member.scratch(bytes));
-        self.scratch.borrow_mut().insert(scratch).as_ptr() as usize
+        self.scratch.borrow_mut().insert(self.team_scratch(bytes)).as_ptr() as usize
+    }
+
+    /// Returns the same memory to all threads of the team.
+    pub(crate) fn team_scratch(&self, bytes: usize) -> Scratch {
+        self.member.map_or_else(|| scratch::new(bytes), |member| member.scratch(bytes))
     }
 }

@@ -3,15 +3,19 @@
 //! The library is part of the program, so all of its memory is shared, and any code would be correct here.
 //! Its purpose is to move few pages between nodes. See `spread/DESIGN.md`.
 //!
-//! Each module uses only those after it: `entry`, `parallel`, `frame`, `loops`, `team`, `controls`, `sync`,
-//! `malloc`, `sys`.
+//! Each module uses only those after it: `entry`, `parallel`, `frame`, `tasks`, `loops`, `team`, `deferred`,
+//! `reductions`, `scratch`, `controls`, `sync`, `malloc`, `sys`.
 
 mod controls;
+mod deferred;
 mod entry;
 mod frame;
 mod loops;
 mod malloc;
 mod parallel;
+mod reductions;
+mod scratch;
 mod sync;
 mod sys;
+mod tasks;
 mod team;

@@ -11,20 +11,19 @@ use std::ffi::c_void;
 use std::mem::{ManuallyDrop, MaybeUninit};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::{Arc, LazyLock, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
 use scifs_spread_abi::{OwnPage, PAGE_BYTES, REGIONS_MAX, call};
 
 use crate::controls::{Controls, ENVIRONMENT};
+use crate::deferred::Outlined;
 use crate::frame::{self, Frame, Nesting};
 use crate::loops::Work;
-use crate::malloc;
+use crate::reductions::{Clauses, Reductions};
 use crate::sys::{self, ExitHook};
-use crate::team::{Member, Team};
-
-/// The function that the compiler has made of a region or a task. It takes the address of its variables.
-pub(crate) type Outlined = extern "C" fn(usize);
+use crate::team::{Helper, Member, Team};
+use crate::{malloc, scratch};
 
 /// Whether a pool has the job's ranks.
 static ARE_RANKS_TAKEN: OwnPage<AtomicBool> = OwnPage(AtomicBool::new(false));
@@ -58,52 +57,51 @@ struct Region {
     variables: usize,
     /// The construct with which the region is combined.
     work: Option<Work>,
+    reductions: Reductions,
     controls: Controls,
     nesting: Nesting,
 }
 
 impl Region {
-    fn run(&self, member: Option<&Member>) {
+    /// Runs one thread's part. `join` waits for the others, whose tasks it may still have to run.
+    fn run<T>(&self, member: Option<&Member>, join: impl FnOnce(Helper<'_>) -> T) -> T {
         let frame = Frame::new(self.nesting, self.controls, member);
+        frame.tasks.set_reductions(self.reductions);
         if let Some(work) = self.work {
             frame.begin(work);
         }
-        frame.enter(|| (self.function)(self.variables));
-    }
-
-    fn run_in_team(&self, member: &Member) {
-        self.run(Some(member));
-        member.check_tickets();
+        frame.enter(|| {
+            (self.function)(self.variables);
+            if let Some(member) = member {
+                member.check_tickets();
+            }
+            frame.tasks.await_all();
+            join(&|task| frame.tasks.help(task))
+        })
     }
 }
 
 /// Runs a region. Zero `threads` stands for the default.
 pub(crate) fn run(function: Outlined, variables: usize, threads: u32, work: Option<Work>) {
-    below_gap(|| frame::with(|parent| run_in_frame(parent, function, variables, threads as usize, work)));
+    frame::with(|parent| {
+        let size = team_size(parent, threads as usize);
+        below_gap(|| run_in_frame(parent, function, variables, size, work, Reductions::default()));
+    });
 }
 
-/// Runs a region in the program's own runtime. It still gets the gap and its record, which XSBench needs.
-pub(crate) fn pass_on(function: Outlined, variables: usize, threads: u32, flags: u32) {
-    type Original = extern "C" fn(Outlined, usize, u32, u32);
-    static ORIGINAL: LazyLock<Original> = LazyLock::new(|| {
-        // SAFETY: every runtime gives the function this signature.
-        let found = unsafe {
-            std::mem::transmute::<*mut c_void, Option<Original>>(libc::dlsym(
-                libc::RTLD_NEXT,
-                c"GOMP_parallel".as_ptr(),
-            ))
-        };
-        found.unwrap_or_else(|| sys::fail("cannot find the program's OpenMP runtime; set SCIFS_OWN_OPENMP=1"))
-    });
-    let execute = || ORIGINAL(function, variables, threads, flags);
-    below_gap(|| {
-        // The board has room for one running region. The load keeps nested ones from taking the flag's page.
-        if ARE_RANKS_TAKEN.load(SeqCst) || ARE_RANKS_TAKEN.swap(true, SeqCst) {
-            return execute();
-        }
-        measure(record_of(function as usize), execute);
-        ARE_RANKS_TAKEN.store(false, SeqCst);
-    });
+/// Runs a region that has task reductions, and returns the size of its team.
+pub(crate) fn run_with_reductions(
+    function: Outlined,
+    variables: usize,
+    threads: u32,
+    clauses: Clauses,
+) -> usize {
+    frame::with(|parent| {
+        let size = team_size(parent, threads as usize);
+        let reductions = clauses.register(Reductions::default(), size, scratch::new);
+        below_gap(|| run_in_frame(parent, function, variables, size, None, reductions));
+        size
+    })
 }
 
 /// The shared variables of a region are in the caller's frame. The frames below must not keep taking that
@@ -123,19 +121,19 @@ fn run_in_frame(
     parent: &Frame<'_>,
     function: Outlined,
     variables: usize,
-    threads: usize,
+    size: usize,
     work: Option<Work>,
+    reductions: Reductions,
 ) {
-    let size = team_size(parent, threads);
     // SAFETY: the region ends before this function returns.
     let nesting = unsafe { parent.nest(size) };
     let mut controls = parent.controls();
     if let Some(threads) = ENVIRONMENT.threads_by_level.get(nesting.level) {
         controls.threads = *threads;
     }
-    let region = Region { function, variables, work, controls, nesting };
+    let region = Region { function, variables, work, reductions, controls, nesting };
     if size == 1 {
-        return region.run(None);
+        return region.run(None, |_| ());
     }
     let idle = POOLS.with(|pools| pools.borrow_mut().pop());
     let mut pool = idle.unwrap_or_else(|| Pool::new(nesting.active_level == 1));
@@ -189,8 +187,8 @@ impl Worker {
             let mut order = member.await_order();
             while order != DISSOLVE {
                 // SAFETY: the pool changes or frees a region only after all workers have finished it.
-                unsafe { *(order as *const Region) }.run_in_team(&member);
-                order = member.join_and_await_order();
+                let region = unsafe { *(order as *const Region) };
+                order = region.run(Some(&member), |helper| member.join_and_await_order(helper));
             }
         }
     }
@@ -239,8 +237,7 @@ impl Pool {
         let member = self.assemble(size);
         let execute = || {
             member.give_order(order);
-            region.run_in_team(member);
-            member.join();
+            region.run(Some(member), |helper| member.join(helper));
             if member.meets_in_groups() && region.variables != 0 {
                 // The caller reads the results and then writes beside them, which would fault twice.
                 // SAFETY: the compiler keeps the variables in the caller's frame.
@@ -270,7 +267,7 @@ impl Pool {
                 .take(size)
                 .collect();
             let team = Arc::new(Team::new(&groups));
-            let seat = |number| Member::new(Arc::clone(&team), number, groups[number]);
+            let seat = |number| Member::new(Arc::clone(&team), number);
             for (worker, number) in self.workers.iter().zip(1..size) {
                 worker.seats.send(seat(number)).expect("a worker lives as long as its pool");
             }

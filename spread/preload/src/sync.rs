@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::sys;
@@ -13,6 +14,14 @@ const LOCK_SPINS: u32 = 100;
 /// While threads are distributed, a contender for a lock first pauses for these times without leaving a
 /// trace. The owner's node keeps the page meanwhile, and passes the lock between its own threads.
 const LOCK_PAUSES_MICROS: [u64; 6] = [50, 100, 200, 400, 800, 1600];
+
+/// The bits of a futex that match any sleeper.
+const ALL: u32 = u32::MAX;
+
+/// A panic ends the process, so no thread finds a mutex poisoned.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// A counter whose change threads can await.
 #[derive(Debug, Default)]
@@ -28,10 +37,14 @@ impl Event {
 
     /// `threads` is the number of those that wait for each other.
     pub(crate) fn wait_for_change(&self, seen: u32, threads: usize) {
+        self.wait_as(ALL, seen, threads);
+    }
+
+    fn wait_as(&self, bits: u32, seen: u32, threads: usize) {
         self.poll(seen, threads);
         while self.count() == seen {
             self.sleepers.fetch_add(1, SeqCst);
-            sys::futex_wait(&self.count, seen);
+            sys::futex_wait(&self.count, seen, bits);
             self.sleepers.fetch_sub(1, SeqCst);
         }
     }
@@ -51,9 +64,13 @@ impl Event {
     }
 
     pub(crate) fn advance(&self) {
+        self.advance_for(ALL);
+    }
+
+    fn advance_for(&self, bits: u32) {
         self.count.fetch_add(1, SeqCst);
         if self.sleepers.load(SeqCst) != 0 {
-            sys::futex_wake(&self.count, i32::MAX);
+            sys::futex_wake(&self.count, i32::MAX, bits);
         }
     }
 }
@@ -61,27 +78,55 @@ impl Event {
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
     arrived: AtomicUsize,
-    released: Event,
+    round: AtomicU32,
+    /// This advances after the round has, and whenever a thread is roused.
+    wakeups: Event,
     result: AtomicUsize,
 }
 
 impl Barrier {
-    /// Waits for the other threads. The last one runs `on_complete`, whose result all return.
-    pub(crate) fn wait(&self, threads: usize, on_complete: impl FnOnce() -> usize) -> usize {
+    /// Waits for the other threads. The last one runs `on_complete`, whose result all return. The others keep
+    /// calling `idle` with a function that sleeps until they are released or roused.
+    pub(crate) fn wait(
+        &self,
+        thread: usize,
+        threads: usize,
+        idle: impl Fn(&dyn Fn()),
+        on_complete: impl FnOnce() -> usize,
+    ) -> usize {
         if threads == 1 {
             return on_complete();
         }
-        let round = self.released.count();
+        let round = self.round.load(SeqCst);
         if self.arrived.fetch_add(1, SeqCst) + 1 < threads {
-            self.released.wait_for_change(round, threads);
-            // The next round cannot be complete before this thread has arrived again.
-            return self.result.load(Relaxed);
+            loop {
+                let seen = self.wakeups.count();
+                if self.round.load(SeqCst) != round {
+                    // The next round cannot be complete before this thread has arrived again.
+                    return self.result.load(Relaxed);
+                }
+                idle(&|| self.wakeups.wait_as(Self::bit_of(thread), seen, threads));
+            }
         }
         self.arrived.store(0, Relaxed);
         let result = on_complete();
         self.result.store(result, Relaxed);
-        self.released.advance();
+        self.round.store(round.wrapping_add(1), SeqCst);
+        self.wakeups.advance();
         result
+    }
+
+    /// Ends the sleep of one thread, and of few others.
+    pub(crate) fn rouse(&self, thread: usize) {
+        self.wakeups.advance_for(Self::bit_of(thread));
+    }
+
+    pub(crate) fn rouse_all(&self) {
+        self.wakeups.advance();
+    }
+
+    fn bit_of(thread: usize) -> u32 {
+        1 << (thread as u32 % u32::BITS)
     }
 }
 
@@ -116,7 +161,7 @@ impl Lock {
             }
         }
         while self.0.swap(Self::AWAITED, SeqCst) != Self::FREE {
-            sys::futex_wait(&self.0, Self::AWAITED);
+            sys::futex_wait(&self.0, Self::AWAITED, ALL);
         }
     }
 
@@ -132,7 +177,7 @@ impl Lock {
 
     pub(crate) fn release(&self) {
         if self.0.swap(Self::FREE, SeqCst) == Self::AWAITED {
-            sys::futex_wake(&self.0, 1);
+            sys::futex_wake(&self.0, 1, ALL);
         }
     }
 }

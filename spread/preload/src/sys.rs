@@ -73,22 +73,24 @@ pub(crate) fn pause(time: Duration) {
     unsafe { through_gate(libc::SYS_nanosleep, timespec.as_ptr() as usize) };
 }
 
-fn futex(word: &AtomicU32, operation: i32, value: u32) {
+fn futex(word: &AtomicU32, operation: i32, value: u32, bits: u32) {
+    let operation = operation | libc::FUTEX_PRIVATE_FLAG;
     // SAFETY: the callers' operations only read the word. The program must not see errno change.
     unsafe {
         let errno = *libc::__errno_location();
-        libc::syscall(libc::SYS_futex, word.as_ptr(), operation | libc::FUTEX_PRIVATE_FLAG, value, 0_usize);
+        libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, 0_usize, 0_usize, bits);
         *libc::__errno_location() = errno;
     }
 }
 
 /// Sleeps while a word has a value. It may return early.
-pub(crate) fn futex_wait(word: &AtomicU32, value: u32) {
-    futex(word, libc::FUTEX_WAIT, value);
+pub(crate) fn futex_wait(word: &AtomicU32, value: u32, bits: u32) {
+    futex(word, libc::FUTEX_WAIT_BITSET, value, bits);
 }
 
-pub(crate) fn futex_wake(word: &AtomicU32, count: i32) {
-    futex(word, libc::FUTEX_WAKE, count as u32);
+/// Wakes sleepers that have any of these bits.
+pub(crate) fn futex_wake(word: &AtomicU32, count: i32, bits: u32) {
+    futex(word, libc::FUTEX_WAKE_BITSET, count as u32, bits);
 }
 
 /// Fetches the page of a byte for writing, without changing it.

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use scifs_spread_abi::{OwnPage, call};
 
-use crate::sync::{Barrier, Event, Lock};
+use crate::deferred::{Bed, Counter, Deferred, Scheduler, Sleeper, Wish};
+use crate::scratch::{self, Scratch};
+use crate::sync::{Barrier, Event, Lock, lock};
 use crate::sys;
 
 /// A group takes this fraction of its fair part of the chunks that remain in a dynamic loop.
@@ -19,17 +21,16 @@ const SHARES_PER_GROUP: u64 = 4;
 /// at any moment, but all threads must agree.
 const IN_GROUPS: usize = 1;
 
-/// Zeroed memory that the compiler wants for a construct, such as the partial sums of a scan.
-pub(crate) type Scratch = Arc<[AtomicU64]>;
-
-pub(crate) fn new_scratch(bytes: usize) -> Scratch {
-    (0..bytes.div_ceil(size_of::<u64>())).map(|_| AtomicU64::new(0)).collect()
-}
+/// Runs a task for a thread that waits at a barrier.
+pub(crate) type Helper<'a> = &'a dyn Fn(Deferred);
 
 #[derive(Debug, Default)]
 pub(crate) struct Team {
-    size: usize,
+    /// The group of each thread.
+    group_numbers: Vec<usize>,
     groups: Vec<OwnPage<Group>>,
+    /// The first deferred task creates this. Until then, waiting threads need not look for tasks.
+    scheduler: OnceLock<Scheduler>,
     /// The barrier of all threads, which is the faster one while they are on rank 0.
     barrier: OwnPage<Barrier>,
     /// The order for the next region. Only the threads of the first group use it while they meet in groups.
@@ -78,7 +79,7 @@ impl Team {
     /// Takes the group of each thread.
     pub(crate) fn new(groups: &[usize]) -> Self {
         let mut team = Self::default();
-        team.size = groups.len();
+        team.group_numbers = groups.to_vec();
         for &group in groups {
             if group == team.groups.len() {
                 team.groups.push(OwnPage::default());
@@ -87,12 +88,54 @@ impl Team {
         }
         team
     }
+
+    /// Queues a task for a thread, unless another is idle.
+    pub(crate) fn submit(&self, thread: usize, task: Deferred) {
+        let Some(Sleeper { thread, bed }) = self.scheduler().submit(thread, task) else { return };
+        let group = self.group_numbers[thread];
+        match bed {
+            Bed::Bell => self.ring(thread),
+            Bed::TeamBarrier => self.barrier.rouse(thread),
+            Bed::GroupBarrier => self.groups[group].barrier.rouse(thread),
+            Bed::Meeting => self.rouse_from_meeting(group),
+        }
+    }
+
+    /// Wakes a thread that is in [`Member::await_task`].
+    pub(crate) fn ring(&self, thread: usize) {
+        self.scheduler().bell(thread).advance();
+    }
+
+    fn scheduler(&self) -> &Scheduler {
+        if let Some(scheduler) = self.scheduler.get() {
+            return scheduler;
+        }
+        let scheduler = self.scheduler.get_or_init(|| Scheduler::new(&self.group_numbers));
+        // Those that already sleep at a barrier have published no wish.
+        self.barrier.rouse_all();
+        if self.groups.len() > 1 {
+            for (number, group) in self.groups.iter().enumerate() {
+                group.barrier.rouse_all();
+                self.rouse_from_meeting(number);
+            }
+        }
+        scheduler
+    }
+
+    fn rouse_from_meeting(&self, group: usize) {
+        sys::ask_rank(call::ROUSE, &[self.name(), self.groups.len(), group]);
+    }
+
+    /// Returns the name of its meetings on rank 0.
+    fn name(&self) -> usize {
+        std::ptr::from_ref(self) as usize
+    }
 }
 
 impl Drop for Team {
     fn drop(&mut self) {
         if self.groups.len() > 1 {
-            sys::ask_rank(call::DISSOLVE, &[std::ptr::from_ref(self) as usize]);
+            sys::ask_rank(call::DISSOLVE, &[self.name()]);
         }
     }
 }
@@ -106,6 +149,7 @@ pub(crate) struct Member {
     group: usize,
     meets_in_groups: Cell<bool>,
     // These count what the thread has passed. The rounds are those of the barriers in groups.
+    barriers: Cell<u64>,
     rounds: Cell<usize>,
     tickets: Cell<u64>,
     checked_tickets: Cell<u64>,
@@ -114,19 +158,30 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn new(team: Arc<Team>, number: usize, group: usize) -> Self {
+    pub(crate) fn new(team: Arc<Team>, number: usize) -> Self {
         Self {
-            size: team.size,
+            size: team.group_numbers.len(),
+            group: team.group_numbers[number],
             team,
             number,
-            group,
             meets_in_groups: Cell::new(false),
+            barriers: Cell::new(0),
             rounds: Cell::new(0),
             tickets: Cell::new(0),
             checked_tickets: Cell::new(0),
             turns: Cell::new(0),
             scratches: Cell::new(0),
         }
+    }
+
+    /// Returns the only member of a new team.
+    #[cold]
+    pub(crate) fn alone() -> Self {
+        Self::new(Arc::new(Team::new(&[0])), 0)
+    }
+
+    pub(crate) fn team(&self) -> &Arc<Team> {
+        &self.team
     }
 
     pub(crate) fn spans_ranks(&self) -> bool {
@@ -137,8 +192,12 @@ impl Member {
         self.meets_in_groups.get()
     }
 
-    pub(crate) fn barrier(&self) {
-        self.follow(self.meet(1, || 0));
+    pub(crate) fn barriers(&self) -> u64 {
+        self.barriers.get()
+    }
+
+    pub(crate) fn barrier(&self, helper: Helper<'_>) {
+        self.follow(self.meet(1, Some(helper), || 0));
     }
 
     /// Starts a region in the primary thread. The order is an even number that the workers receive.
@@ -149,45 +208,84 @@ impl Member {
 
     /// Waits for the start of a region. A worker must not have joined the previous one.
     pub(crate) fn await_order(&self) -> usize {
-        self.follow(self.meet(1, || self.team.order.load(SeqCst)))
+        self.follow(self.meet(1, None, || self.team.order.load(SeqCst)))
     }
 
     /// Waits for the end of a region. The next barrier is of the same kind, so that workers can pass both at
     /// once.
-    pub(crate) fn join(&self) {
-        self.meet(1, || 0);
+    pub(crate) fn join(&self, helper: Helper<'_>) {
+        self.meet(1, Some(helper), || 0);
     }
 
     /// Ends a worker's part in a region, and waits for the next. Another rank needs one round trip for both.
-    pub(crate) fn join_and_await_order(&self) -> usize {
+    pub(crate) fn join_and_await_order(&self, helper: Helper<'_>) -> usize {
         if self.meets_in_groups() && self.group != 0 {
-            return self.follow(self.meet(2, || 0));
+            return self.follow(self.meet(2, Some(helper), || 0));
         }
-        self.join();
+        self.join(helper);
         self.await_order()
     }
 
     /// Passes a number of barriers. One thread of the first group calls `value`, and all threads get the
-    /// result.
-    fn meet(&self, rounds: usize, value: impl FnOnce() -> usize) -> usize {
+    /// result. There is no helper between regions, where there are no tasks.
+    fn meet(&self, rounds: usize, helper: Option<Helper<'_>>, value: impl FnOnce() -> usize) -> usize {
         let team = &*self.team;
         let decide = || value() | if self.spans_ranks() && sys::is_spread() { IN_GROUPS } else { 0 };
-        if !self.meets_in_groups() {
-            return team.barrier.wait(self.size, decide);
-        }
-        let round = self.rounds.get() + rounds;
-        self.rounds.set(round);
-        let group = &team.groups[self.group];
-        group.barrier.wait(group.size, || {
-            let value = if self.group == 0 { decide() } else { 0 };
-            let name = std::ptr::from_ref(team) as usize;
-            sys::ask_rank(call::MEET, &[name, team.groups.len(), self.group, round, value])
-        })
+        let wish = Wish::AnyAfter { barriers: self.barriers.get() };
+        let idle = |bed, sleep: &dyn Fn()| {
+            let Some((helper, scheduler)) = helper.zip(team.scheduler.get()) else { return sleep() };
+            if let Some(task) = scheduler.take_or_sleep(self.number, wish, bed, sleep) {
+                helper(task);
+            }
+        };
+        let result = if self.meets_in_groups() {
+            let round = self.rounds.get() + rounds;
+            self.rounds.set(round);
+            let group = &team.groups[self.group];
+            group.barrier.wait(
+                self.number,
+                group.size,
+                |sleep| idle(Bed::GroupBarrier, sleep),
+                || {
+                    let value = if self.group == 0 { decide() } else { 0 };
+                    let arguments = [team.name(), team.groups.len(), self.group, round, value];
+                    let result = Cell::new(call::ROUSED);
+                    while result.get() == call::ROUSED {
+                        idle(Bed::Meeting, &|| result.set(sys::ask_rank(call::MEET, &arguments)));
+                    }
+                    result.get()
+                },
+            )
+        } else {
+            team.barrier.wait(self.number, self.size, |sleep| idle(Bed::TeamBarrier, sleep), decide)
+        };
+        self.barriers.set(self.barriers.get() + rounds as u64);
+        result
     }
 
     fn follow(&self, result: usize) -> usize {
         self.meets_in_groups.set(result & IN_GROUPS != 0);
         result & !IN_GROUPS
+    }
+
+    pub(crate) fn submit(&self, task: Deferred) {
+        self.team.submit(self.number, task);
+    }
+
+    pub(crate) fn queue_length(&self) -> usize {
+        self.team.scheduler().queue_length(self.number)
+    }
+
+    /// Waits until there is a task to run, or until a counter of this thread is zero. It may return early.
+    pub(crate) fn await_task(&self, wish: Wish, counter: &Counter) -> Option<Deferred> {
+        let scheduler = self.team.scheduler();
+        let bell = scheduler.bell(self.number);
+        let seen = bell.count();
+        scheduler.take_or_sleep(self.number, wish, Bed::Bell, || {
+            if !counter.is_zero() {
+                bell.wait_for_change(seen, self.size);
+            }
+        })
     }
 
     /// Returns the tickets of the next construct.
@@ -271,19 +369,19 @@ impl Member {
     }
 
     /// Returns the value that one thread passes. Another barrier must precede the next broadcast.
-    pub(crate) fn broadcast(&self, value: Option<usize>) -> usize {
+    pub(crate) fn broadcast(&self, value: Option<usize>, barrier: impl FnOnce()) -> usize {
         if let Some(value) = value {
             self.team.broadcast.store(value, SeqCst);
         }
-        self.barrier();
+        barrier();
         self.team.broadcast.load(SeqCst)
     }
 
     /// Returns the same memory to all threads that reach the same construct.
     pub(crate) fn scratch(&self, bytes: usize) -> Scratch {
         let construct = self.scratches.replace(self.scratches.get() + 1);
-        let mut pending = self.team.scratch.lock().unwrap_or_else(PoisonError::into_inner);
-        let copies = pending.entry(construct).or_insert_with(|| vec![new_scratch(bytes); self.size]);
+        let mut pending = lock(&self.team.scratch);
+        let copies = pending.entry(construct).or_insert_with(|| vec![scratch::new(bytes); self.size]);
         let scratch = copies.swap_remove(0);
         if copies.is_empty() {
             pending.remove(&construct);

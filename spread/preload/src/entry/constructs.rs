@@ -1,15 +1,17 @@
 //! Regions, barriers, sections, `single`, `ordered`, `critical` and `atomic`.
 
 use std::sync::atomic::AtomicPtr;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use scifs_spread_abi::OwnPage;
 
 use super::loops::provide_scratch;
+use super::tasks::share_reductions;
+use crate::deferred::Outlined;
 use crate::loops::Work;
-use crate::parallel::{self, Outlined};
+use crate::reductions::Clauses;
 use crate::sync::Lock;
-use crate::{frame, sys};
+use crate::{frame, parallel};
 
 static CRITICAL: OwnPage<Lock> = OwnPage(Lock::new());
 static ATOMIC: OwnPage<Lock> = OwnPage(Lock::new());
@@ -31,10 +33,7 @@ fn lock_of(name: &Name) -> &Lock {
 }
 
 export! {
-    fn GOMP_parallel(function: Outlined, variables: usize, threads: u32, flags: u32) {
-        if sys::board().machine.has_own_openmp.load(Relaxed) {
-            return parallel::pass_on(function, variables, threads, flags);
-        }
+    fn GOMP_parallel(function: Outlined, variables: usize, threads: u32) {
         parallel::run(function, variables, threads, None);
     }
 
@@ -63,7 +62,8 @@ export! {
         GOMP_sections_next()
     }
 
-    fn GOMP_sections2_start(count: u32, _reductions: usize, scratch: Option<&mut usize>) -> u32 {
+    fn GOMP_sections2_start(count: u32, reductions: Option<Clauses>, scratch: Option<&mut usize>) -> u32 {
+        share_reductions(reductions);
         provide_scratch(scratch);
         GOMP_sections_start(count)
     }
@@ -78,7 +78,7 @@ export! {
 
     fn GOMP_single_copy_start() -> usize {
         frame::with(|frame| match frame.member {
-            Some(member) if !member.is_first() => member.broadcast(None),
+            Some(member) if !member.is_first() => member.broadcast(None, || frame.barrier()),
             _ => 0,
         })
     }
@@ -86,7 +86,7 @@ export! {
     fn GOMP_single_copy_end(variables: usize) {
         frame::with(|frame| {
             if let Some(member) = frame.member {
-                member.broadcast(Some(variables));
+                member.broadcast(Some(variables), || frame.barrier());
             }
         });
     }

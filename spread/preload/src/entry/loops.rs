@@ -3,10 +3,12 @@
 use std::mem::MaybeUninit;
 use std::sync::Once;
 
+use super::tasks::share_reductions;
 use crate::controls::{AUTO, MONOTONIC, RUNTIME, Schedule};
+use crate::deferred::Outlined;
 use crate::loops::{Bounds, Construct, Work};
-use crate::parallel::{self, Outlined};
-use crate::{controls, frame, sys};
+use crate::reductions::Clauses;
+use crate::{controls, frame, parallel, sys};
 
 /// Receives a bound of a chunk. It is absent if the compiler divides the loop itself.
 type Out<'a> = Option<&'a mut MaybeUninit<u64>>;
@@ -106,22 +108,24 @@ export_schedule!("ordered_dynamic", OrderedLoop, DYNAMIC, chunk);
 export_schedule!("ordered_guided", OrderedLoop, GUIDED, chunk);
 export_schedule!("ordered_runtime", OrderedLoop, RUNTIME);
 
-/// Exports the functions that take the schedule as an argument. Programs with task reductions are refused.
+/// Exports the functions that take the schedule as an argument.
 macro_rules! export_general {
     ($signed:ident, $unsigned:ident, $construct:ident) => {
         export! {
             fn $signed(
                 start: i64, end: i64, step: i64, kind: u32, chunk: u64,
-                from: Out, to: Out, _reductions: usize, scratch: Option<&mut usize>
+                from: Out, to: Out, reductions: Option<Clauses>, scratch: Option<&mut usize>
             ) -> bool {
+                share_reductions(reductions);
                 provide_scratch(scratch);
                 begin(work(Construct::$construct, Bounds::signed(start, end, step), kind, chunk), from, to)
             }
 
             fn $unsigned(
                 is_upward: bool, start: u64, end: u64, step: u64, kind: u32, chunk: u64,
-                from: Out, to: Out, _reductions: usize, scratch: Option<&mut usize>
+                from: Out, to: Out, reductions: Option<Clauses>, scratch: Option<&mut usize>
             ) -> bool {
+                share_reductions(reductions);
                 provide_scratch(scratch);
                 let bounds = Bounds::unsigned(is_upward, start, end, step);
                 begin(work(Construct::$construct, bounds, kind, chunk), from, to)
@@ -160,8 +164,9 @@ export! {
 
     fn GOMP_loop_doacross_start | GOMP_loop_ull_doacross_start(
         _depth: u32, iterations: &u64, kind: u32, chunk: u64,
-        from: Out, to: Out, _reductions: usize, scratch: Option<&mut usize>
+        from: Out, to: Out, reductions: Option<Clauses>, scratch: Option<&mut usize>
     ) -> bool {
+        share_reductions(reductions);
         provide_scratch(scratch);
         begin(doacross(*iterations, kind, chunk), from, to)
     }

@@ -87,13 +87,20 @@ export! {
     fn omp_get_level | omp_get_level_() -> i32 { position().nesting.level as i32 }
     fn omp_get_active_level | omp_get_active_level_() -> i32 { position().nesting.active_level as i32 }
     fn omp_in_parallel | omp_in_parallel_() -> i32 { (position().nesting.active_level > 0).into() }
-    fn omp_in_final | omp_in_final_() -> i32 { frame::with(|frame| frame.task.get().is_final).into() }
     fn omp_get_max_threads | omp_get_max_threads_() -> i32 { controls().threads as i32 }
     fn omp_get_dynamic | omp_get_dynamic_() -> i32 { controls().is_dynamic.into() }
     fn omp_get_max_active_levels | omp_get_max_active_levels_() -> i32 { controls().active_levels_max as i32 }
     fn omp_get_num_procs | omp_get_num_procs_() -> i32 { ENVIRONMENT.ranks.len() as i32 }
     fn omp_get_thread_limit | omp_get_thread_limit_() -> i32 { ENVIRONMENT.thread_limit as i32 }
     fn omp_get_wtime | omp_get_wtime_() -> f64 { sys::now().as_secs_f64() }
+
+    fn omp_in_final | omp_in_final_() -> i32 {
+        frame::with(|frame| frame.tasks.current.borrow().is_final).into()
+    }
+
+    fn omp_in_explicit_task | omp_in_explicit_task_() -> i32 {
+        frame::with(|frame| frame.tasks.current.borrow().identity.is_some()).into()
+    }
 
     fn omp_get_nested | omp_get_nested_() -> i32 {
         (controls().active_levels_max > position().nesting.active_level.max(1)).into()

@@ -29,7 +29,7 @@ use rustix::process::{Resource, getrlimit};
 use scifs_spread_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
-use crate::memory::image::{self, Lineage};
+use crate::memory::image::Lineage;
 use crate::memory::{self, overlap};
 use crate::procfs::Region;
 
@@ -146,10 +146,6 @@ impl Space {
         self.pages.as_mut().map(Pages::take_unsent).unwrap_or_default()
     }
 
-    pub(crate) fn note_that_library_runs(&mut self) {
-        self.openmp.is_running = true;
-    }
-
     /// Notes that the library is not preloaded into this program.
     pub(crate) fn omit_library(&mut self) {
         self.openmp.cancel();
@@ -158,7 +154,6 @@ impl Space {
     /// Records an executable or a library before its symbols are bound.
     pub(crate) fn add_module(&mut self, elf: &Elf, start: usize) {
         self.openmp.admit(elf, start, &mut self.pages);
-        image::if_away(image::Image::send_machine);
         self.modules
             .insert(start..start + elf.addresses().len().max(1), Module { path: elf.path.clone(), start });
     }

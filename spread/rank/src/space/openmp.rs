@@ -2,12 +2,10 @@
 //!
 //! A process must never use both, because neither knows the other's teams. The dynamic loader maps a module
 //! and everything that it needs before it binds any of their symbols. Until some module has been bound, the
-//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays,
-//! and so does `GOMP_parallel` if it is sure to find that of the program's runtime.
+//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::SeqCst;
 
 use scifs_spread_abi::PAGE_BYTES;
 
@@ -61,9 +59,6 @@ enum Obstacle {
     EntryPoint(String),
     #[error("uses OpenMP and has no section headers")]
     UnknownImports,
-    /// The library runs a task at once in its creator, which deadlocks if tasks wait for each other.
-    #[error("uses OpenMP tasks")]
-    Tasks,
 }
 
 #[derive(Debug)]
@@ -74,8 +69,6 @@ pub(super) struct Replacement {
     symbol_offsets: BTreeMap<Vec<u8>, usize>,
     /// The protection of the pages that have that table.
     table_protection: i32,
-    /// The library's code has run, so further modules are from dlopen(3) and may be outside the global scope.
-    pub(super) is_running: bool,
     /// The library's address, once it is mapped.
     start: Option<usize>,
     library_bytes: usize,
@@ -106,7 +99,6 @@ impl Replacement {
             library: elf.path,
             offered: symbol_offsets.keys().cloned().collect(),
             symbol_offsets,
-            is_running: false,
             start: None,
             is_withdrawn: is_set(OWN_RUNTIME_VARIABLE, "1") || is_set("OMP_CANCELLATION", "true"),
             witnesses: Vec::new(),
@@ -135,17 +127,12 @@ impl Replacement {
         match self.obstacle(elf) {
             Some(obstacle) if !self.is_in_use() => {
                 report::warn(&format!("{path} {obstacle}, so the program keeps its own OpenMP runtime"));
-                if matches!(obstacle, Obstacle::Tasks) && !self.is_running {
-                    self.symbol_offsets.remove(&b"GOMP_parallel"[..]);
-                    memory::board().machine.has_own_openmp.store(true, SeqCst);
-                }
                 self.withdraw(pages);
             }
             None if is_libgomp(elf) && elf.defines(b"GOMP_barrier") => {
                 self.libgomp_slots.extend(elf.slots(&self.offered).iter().map(|slot| start + slot.address));
             }
-            // Tasks that run at once conform to the standard, so a late module may still use the library.
-            None | Some(Obstacle::Tasks) => {
+            None => {
                 let words = elf.binding_words(&self.offered).into_iter();
                 self.witnesses.extend(words.map(|word| Word { address: start + word.address, ..word }));
             }
@@ -170,7 +157,6 @@ impl Replacement {
         if elf.has_strong_symbol(b"__kmpc_fork_call") || (!is_libgomp && elf.defines(b"GOMP_barrier")) {
             return Some(Obstacle::OtherRuntime);
         }
-        let mut obstacle = None;
         for import in elf.imports() {
             let Some(symbol) = import.name().into_name() else { continue };
             let name = String::from_utf8_lossy(symbol);
@@ -182,11 +168,8 @@ impl Replacement {
             if is_openmp && !is_known {
                 return Some(Obstacle::EntryPoint(name.into()));
             }
-            if name.starts_with("GOMP_task") {
-                obstacle = Some(Obstacle::Tasks);
-            }
         }
-        obstacle
+        None
     }
 
     /// Returns whether any module may have the address of an offered function. One that binds lazily counts

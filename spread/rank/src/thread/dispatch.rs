@@ -25,8 +25,16 @@ const ARCH_SET_FS: i32 = 0x1002;
 const ARCH_GET_FS: i32 = 0x1003;
 
 /// The calls that any rank answers, or in which a thread only waits for others.
-pub(super) const CALLS_WITHOUT_HOME: [i64; 7] =
-    [SYS_futex, SYS_sched_yield, SYS_getcpu, SYS_nanosleep, SYS_clock_nanosleep, call::MEET, call::STOP];
+pub(super) const CALLS_WITHOUT_HOME: [i64; 8] = [
+    SYS_futex,
+    SYS_sched_yield,
+    SYS_getcpu,
+    SYS_nanosleep,
+    SYS_clock_nanosleep,
+    call::MEET,
+    call::ROUSE,
+    call::STOP,
+];
 
 /// Returns whether a call depends on which numbers of descriptors are free. Programs rely on that for no others.
 fn numbers_descriptors(call: &Call) -> bool {
@@ -71,7 +79,7 @@ impl Thread {
         let pass_on = || calls::pass_on(request, &process.executable.link);
         let done = |()| 0;
         match request.number {
-            call::BOARD..=call::FAIL => self.answer_library(request),
+            call::BOARD..=call::FAIL | call::ROUSE => self.answer_library(request),
             call::CLOCK => Ok(clocks::read_for_program(first as i64) as usize),
             SYS_futex => self.futex(request),
             SYS_sched_yield => request.make(),
@@ -353,10 +361,7 @@ impl Thread {
             memory::read_bytes(first, &mut text).map(|()| String::from_utf8_lossy(&text).into_owned())
         };
         match (request.number, &self.seat) {
-            (call::BOARD, _) => {
-                lock(&self.process.space).note_that_library_runs();
-                return Ok(std::ptr::from_ref(memory::board()) as usize);
-            }
+            (call::BOARD, _) => return Ok(std::ptr::from_ref(memory::board()) as usize),
             (call::WARN, _) => report::warn(&message()?),
             (call::FAIL, _) => report::fail(message()?),
             (call::PREFER, Some(seat)) => self.process.seats.prefer(seat, first),
@@ -364,6 +369,7 @@ impl Thread {
             (call::MEET, _) => report::fail(
                 "a child of fork cannot finish its parent's parallel region; let it call exec or _exit",
             ),
+            (call::ROUSE, _) if !self.is_child() => self.process.meetings.rouse(request)?,
             (call::DISSOLVE, Some(_)) => self.process.meetings.dissolve(first),
             _ => {}
         }

@@ -104,6 +104,19 @@ fn constructs_work_while_threads_move_at_random() {
 }
 
 #[test]
+fn tasks_run_in_the_library_on_two_ranks_of_two_threads() {
+    assert_eq!(hosts_with("tasks").run("--threads 2 --distribute always tasks", 0).stderr, "");
+}
+
+#[test]
+fn tasks_work_while_threads_move_at_random_or_stay_on_rank_0() {
+    let hosts = hosts_with("tasks");
+    for distribution in ["random-threads", "never"] {
+        hosts.finish(hosts.launch("MOVES=1", &format!("--threads 2 --distribute {distribution} tasks")), 0);
+    }
+}
+
+#[test]
 fn ranks_behave_as_one_process() {
     assert_native_output(&hosts_with("process"), 1, "process");
 }
@@ -219,7 +232,6 @@ fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
     for (options, reason) in [
         ("-DOTHER_RUNTIME -rdynamic", "another OpenMP runtime"),
         ("-DOFFLOAD -foffload=disable", "GOMP_target_ext"),
-        ("-DDEFERRED_TASK", "tasks"),
     ] {
         hosts.compile("bin/runtimes", &format!("gcc runtimes.c {options}"));
         assert_native_output(&hosts, 1, "runtimes").assert_reported_once(&[reason, "keeps its own"]);
@@ -232,13 +244,17 @@ fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
 fn late_libraries_never_mix_two_openmp_runtimes() {
     let hosts = Hosts::new("late-libraries");
     hosts.compile("bin/plain", "gcc plain.c -DLOADS_MODULES");
-    for (name, options) in [("simple", ""), ("tasks", "-DTASKS"), ("offload", "-DOFFLOAD -foffload=disable")]
-    {
+    for (name, options) in [
+        ("simple", ""),
+        ("tasks", "-DTASKS"),
+        ("deferred", "-DDEFERRED_TASK"),
+        ("offload", "-DOFFLOAD -foffload=disable"),
+    ] {
         hosts.compile(&format!("host0/{name}.so"), &format!("gcc runtimes.c -shared -fPIC {options}"));
     }
     assert_native_output(&hosts, 1, "plain ./offload.so ./simple.so")
         .assert_reported_once(&["keeps its own"]);
-    assert_native_output(&hosts, 1, "plain ./simple.so ./tasks.so").assert_reported_once(&["each task runs"]);
+    assert_eq!(assert_native_output(&hosts, 1, "plain ./simple.so ./tasks.so ./deferred.so").stderr, "");
     let line = "plain ./simple.so ./offload.so";
     hosts.run(line, FAILED).assert_reported_once(&[
         "the job failed",

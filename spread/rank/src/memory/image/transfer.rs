@@ -172,7 +172,7 @@ impl Image {
     }
 
     /// Gives the worker what the library reads of the board.
-    pub(crate) fn send_machine(&self) {
+    fn send_machine(&self) {
         let address = std::ptr::from_ref::<Machine>(&memory::board().machine) as usize;
         let mut bytes = vec![0; size_of::<Machine>()];
         access::read_here(address, &mut bytes);
