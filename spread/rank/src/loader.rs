@@ -193,7 +193,7 @@ impl Program {
                 command.iter().map(OsString::from).chain(self.arguments[1..].iter().cloned()).collect();
             return self.start(stack, &arguments, load_image(interpreter, &interpreter.path, space)?, None);
         }
-        space.omit_library();
+        space.omit_library(&self.executable.path);
         let executable = load_image(&self.executable, &self.link(), space)?;
         let interpreter =
             self.interpreter.as_ref().map(|elf| load_image(elf, &elf.path, space)).transpose()?;

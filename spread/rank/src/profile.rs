@@ -73,6 +73,8 @@ struct Profile {
     threads: u32,
     processes: Processes,
     far_memory: Summary,
+    /// Why the program keeps its own OpenMP runtime, if it does.
+    own_openmp_runtime: Option<String>,
     regions: Vec<Region>,
 }
 
@@ -251,6 +253,7 @@ impl Profiler {
             threads,
             processes: Processes::so_far(),
             far_memory: Summary::so_far(),
+            own_openmp_runtime: space.reason_for_own_openmp(),
             regions,
         };
         if self.settings.options.prints_profile && report::has_stderr_of_job() {
@@ -295,7 +298,8 @@ impl fmt::Display for Processes {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, seconds, ranks, threads, processes, far_memory, regions } = self;
+        let Self { program, seconds, ranks, threads, processes, far_memory, own_openmp_runtime, regions } =
+            self;
         writeln!(f, "\nProfile of {program}: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
         if processes.departures > 0 {
             writeln!(f, "{processes}")?;
@@ -308,6 +312,10 @@ impl fmt::Display for Profile {
                 "Far memory:      up to {peak} on other nodes; {written} written, {fetched} fetched"
             )?;
             writeln!(f, "Waiting for it:  {:.2} s, in all threads together\n", far_memory.waited_seconds)?;
+        }
+        if let Some(reason) = own_openmp_runtime {
+            writeln!(f, "OpenMP:          the program's own runtime, because {reason}")?;
+            writeln!(f, "                 Its barriers move pages, and its regions are not listed.\n")?;
         }
         writeln!(f, "   TIME (s)     CALLS  SPEED-UP  PLACEMENT    REGION")?;
         for Region { function, calls, seconds, speedup, placement, contended, .. } in regions {

@@ -147,8 +147,12 @@ impl Space {
     }
 
     /// Notes that the library is not preloaded into this program.
-    pub(crate) fn omit_library(&mut self) {
-        self.openmp.cancel();
+    pub(crate) fn omit_library(&mut self, executable: &Path) {
+        self.openmp.cancel(executable);
+    }
+
+    pub(crate) fn reason_for_own_openmp(&self) -> Option<String> {
+        self.openmp.reason_for_own_runtime()
     }
 
     /// Records an executable or a library before its symbols are bound.

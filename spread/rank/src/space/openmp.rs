@@ -61,6 +61,17 @@ enum Obstacle {
     UnknownImports,
 }
 
+/// The reason for which the program keeps its own runtime.
+#[derive(Debug, thiserror::Error)]
+enum Fallback {
+    #[error("{name}={value} is set")]
+    Variable { name: &'static str, value: &'static str },
+    #[error("{} {obstacle}", path.display())]
+    Module { path: PathBuf, obstacle: Obstacle },
+    #[error("{} is not linked dynamically with glibc", .0.display())]
+    NotPreloaded(PathBuf),
+}
+
 #[derive(Debug)]
 pub(super) struct Replacement {
     library: PathBuf,
@@ -72,7 +83,7 @@ pub(super) struct Replacement {
     /// The library's address, once it is mapped.
     start: Option<usize>,
     library_bytes: usize,
-    is_withdrawn: bool,
+    fallback: Option<Fallback>,
     /// Words that the dynamic loader changes when it relocates a module that uses the offered functions.
     witnesses: Vec<Word>,
     /// The addresses of the words through which libgomp calls its own versions of the offered functions. It
@@ -100,33 +111,49 @@ impl Replacement {
             offered: symbol_offsets.keys().cloned().collect(),
             symbol_offsets,
             start: None,
-            is_withdrawn: is_set(OWN_RUNTIME_VARIABLE, "1") || is_set("OMP_CANCELLATION", "true"),
+            fallback: [(OWN_RUNTIME_VARIABLE, "1"), ("OMP_CANCELLATION", "true")]
+                .into_iter()
+                .find_map(|(name, value)| is_set(name, value).then_some(Fallback::Variable { name, value })),
             witnesses: Vec::new(),
             libgomp_slots: Vec::new(),
         }
     }
 
     /// Notes that the program keeps its own runtime, because the library is not preloaded.
-    pub(super) fn cancel(&mut self) {
-        self.is_withdrawn = true;
+    pub(super) fn cancel(&mut self, executable: &Path) {
+        self.fallback = Some(Fallback::NotPreloaded(executable.into()));
+    }
+
+    /// Returns why the program keeps its own runtime, if it does.
+    pub(super) fn reason_for_own_runtime(&self) -> Option<String> {
+        let fallback = self.fallback.as_ref()?;
+        // Most static programs have no OpenMP. A stripped runtime still has the names of its variables.
+        if let Fallback::NotPreloaded(path) = fallback
+            && !Elf::open(path)?.mentions(b"GOMP_")
+        {
+            return None;
+        }
+        Some(fallback.to_string())
     }
 
     /// Examines a module whose first page has just been mapped at `start`.
     pub(super) fn admit(&mut self, elf: &Elf, start: usize, pages: &mut Option<Pages>) {
         if elf.path == self.library && self.start.is_none() {
             self.start = Some(start);
-            if self.is_withdrawn {
+            if self.fallback.is_some() {
                 self.withdraw(pages);
             }
             return;
         }
-        if self.is_withdrawn {
+        if self.fallback.is_some() {
             return;
         }
         let path = elf.path.display();
         match self.obstacle(elf) {
             Some(obstacle) if !self.is_in_use() => {
-                report::warn(&format!("{path} {obstacle}, so the program keeps its own OpenMP runtime"));
+                let fallback = Fallback::Module { path: elf.path.clone(), obstacle };
+                report::warn(&format!("{fallback}, so the program keeps its own OpenMP runtime"));
+                self.fallback = Some(fallback);
                 self.withdraw(pages);
             }
             None if is_libgomp(elf) && elf.defines(b"GOMP_barrier") => {
@@ -182,11 +209,10 @@ impl Replacement {
             || self.libgomp_slots.iter().any(leads_to_library)
     }
 
-    fn withdraw(&mut self, pages: &mut Option<Pages>) {
+    fn withdraw(&self, pages: &mut Option<Pages>) {
         /// The offset of `st_shndx` in a symbol. `st_value` follows, and zeros in both make it undefined.
         const SECTION_OFFSET: usize = 6;
         const UNDEFINED: [u8; 10] = [0; _];
-        self.is_withdrawn = true;
         let (Some(start), Some(last)) = (self.start, self.symbol_offsets.values().max()) else { return };
         let table = start..(start + last + SECTION_OFFSET + UNDEFINED.len()).next_multiple_of(PAGE_BYTES);
         let operation = "withdraw the library's OpenMP functions";

@@ -241,6 +241,30 @@ fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
 }
 
 #[test]
+fn profile_says_why_a_program_keeps_its_own_openmp_runtime() {
+    let hosts = Hosts::new("own-runtime-profile");
+    for (compiler_arguments, variable, reason) in [
+        ("runtimes.c -DOFFLOAD -foffload=disable", "", Some("uses the OpenMP entry point GOMP_target_ext")),
+        ("runtimes.c", "OMP_CANCELLATION=true", Some("OMP_CANCELLATION=true is set")),
+        ("runtimes.c -static -s", "", Some("is not linked dynamically")),
+        ("runtimes.c -DTASKS", "", None),
+        ("plain.c -static", "", None),
+    ] {
+        hosts.compile("bin/program", &format!("gcc {compiler_arguments}"));
+        let printed =
+            hosts.finish(hosts.launch(variable, "--profile --profile-json profile.json program"), 0);
+        let profile: Value = serde_json::from_str(&hosts.read("host0/profile.json")).unwrap();
+        let reported = &profile["own_openmp_runtime"];
+        if let Some(reason) = reason {
+            printed.assert_reported_once(&["OpenMP: ", "own runtime", reason]);
+            assert!(reported.as_str().is_some_and(|text| text.contains(reason)), "{profile:#}");
+        } else {
+            assert!(reported.is_null() && !printed.stderr.contains("OpenMP: "), "{}", printed.stderr);
+        }
+    }
+}
+
+#[test]
 fn late_libraries_never_mix_two_openmp_runtimes() {
     let hosts = Hosts::new("late-libraries");
     hosts.compile("bin/plain", "gcc plain.c -DLOADS_MODULES");
