@@ -166,7 +166,7 @@ public final class Tasks {
   private static Object functionOf(Object holder) {
     for (Field field : Shape.of(holder.getClass()).layout().fields) {
       Object value = field.isReference ? Heap.U.getReference(holder, field.localOffset) : null;
-      if (isOfApplication(value)) {
+      if (isOfApplication(value) && !value.getClass().isArray()) {
         return value;
       }
     }

@@ -154,6 +154,8 @@ public final class Scheduler {
       int rank = demand;
       if (demand == Worker.BY_POLICY) {
         rank = policy.place(run.task, previousRank, now);
+      } else if (worker == null) {
+        policy.startInCaller(run.task, now);
       } else {
         policy.start(run.task, demand, now);
       }

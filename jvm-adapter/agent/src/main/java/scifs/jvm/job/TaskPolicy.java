@@ -86,6 +86,9 @@ final class TaskPolicy {
     /** The number of times that it has stopped since it last had no debt. */
     private int stops;
 
+    /** The thread that starts a stream runs some of these tasks, and cannot leave. */
+    private boolean hasCaller;
+
     private long departures;
     private long returns;
 
@@ -110,6 +113,7 @@ final class TaskPolicy {
     private int rank;
     private Usage usage = Usage.NONE;
     private boolean isBlocked;
+    private boolean isOfCaller;
     private double fairNanosAtStart;
     private long returnsAtStart;
 
@@ -165,6 +169,13 @@ final class TaskPolicy {
     task.returnsAtStart = task.kind.returns;
     task.kind.departures += rank == home ? 0 : 1;
     running.add(task);
+  }
+
+  /** Starts a part of a stream in the thread that has started the stream. */
+  void startInCaller(Task task, long now) {
+    task.isOfCaller = true;
+    task.kind.hasCaller = true;
+    start(task, home, now);
   }
 
   /** Learns how far a task at home has got, and whether it waits for something. */
@@ -246,13 +257,19 @@ final class TaskPolicy {
     return count;
   }
 
-  /** A task that waits for others of its kind will need its processor when they need theirs. */
+  /**
+   * A task that waits for others of its kind will need its processor when they need theirs. So will
+   * the caller of a stream that is between two parts.
+   */
   private int[] loadFor(Kind kind) {
     int[] load = new int[processors.length];
+    boolean isCallerMissing = kind.hasCaller;
     for (Task task : running) {
       boolean isAtBarrier = task.kind == kind && task.usage.length() >= PHASE_NANOS;
       load[task.rank] += !task.isBlocked || isAtBarrier ? 1 : 0;
+      isCallerMissing &= !task.isOfCaller;
     }
+    load[home] += isCallerMissing ? 1 : 0;
     return load;
   }
 

@@ -247,6 +247,16 @@ class TaskPolicyTest {
   }
 
   @Test
+  void callerOfAStreamKeepsItsProcessorBetweenTwoParts() {
+    TaskPolicy policy = new TaskPolicy(TWO_SMALL, 0);
+    Kind kind = new Kind();
+    Task first = new Task(kind, 0);
+    policy.startInCaller(first, 0);
+    policy.finish(first, new Usage(500 * MILLI, 0), 500 * MILLI);
+    assertEquals(1, policy.place(new Task(kind, 0), 0, 500 * MILLI));
+  }
+
+  @Test
   void waitEndsEvenIfTheFirstTaskDoesNotAdvance() {
     TaskPolicy policy = new TaskPolicy(TWO_SMALL, 0);
     Kind kind = new Kind();
