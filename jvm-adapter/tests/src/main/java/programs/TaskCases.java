@@ -18,12 +18,14 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CountedCompleter;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.ForkJoinWorkerThread;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RecursiveAction;
 import java.util.concurrent.Semaphore;
@@ -245,6 +247,79 @@ public final class TaskCases {
       synchronized (monitor) {
         print("free");
       }
+    }
+  }
+
+  /** The main thread is blocked on the JVM's own monitor before the task shares the object. */
+  public static void waitReleasesAMonitorThatTheWorkerHolds() throws Exception {
+    Thread main = Thread.currentThread();
+    Object monitor = new Object();
+    boolean[] isReady = {false};
+    CompletableFuture<Thread> worker = new CompletableFuture<>();
+    Callable<String> body =
+        () -> {
+          while (!isReady[0]) {
+            monitor.wait();
+          }
+          isReady[0] = false;
+          monitor.notifyAll();
+          try {
+            while (true) {
+              monitor.wait();
+            }
+          } catch (InterruptedException e) {
+            return noted(Thread.holdsLock(monitor) + " " + Thread.interrupted());
+          }
+        };
+    FutureTask<String> task =
+        new FutureTask<>(body) {
+          @Override
+          public void run() {
+            synchronized (monitor) {
+              worker.complete(Thread.currentThread());
+              until(() -> main.getState() == Thread.State.BLOCKED);
+              super.run();
+            }
+          }
+        };
+    try (Pool pool = new Pool()) {
+      pool.execute(task);
+      worker.get();
+      synchronized (monitor) {
+        isReady[0] = true;
+        monitor.notifyAll();
+        while (isReady[0]) {
+          monitor.wait();
+        }
+      }
+      worker.get().interrupt();
+      print(task.get());
+    }
+  }
+
+  public static void exceptionMayOverrideItsStackTrace() throws Exception {
+    final class Secret extends RuntimeException {
+      private static final long serialVersionUID = 1;
+
+      @Override
+      public StackTraceElement[] getStackTrace() {
+        return null;
+      }
+
+      @Override
+      public void setStackTrace(StackTraceElement[] frames) {
+        throw new UnsupportedOperationException();
+      }
+    }
+    Callable<Object> task =
+        () -> {
+          noteTask();
+          throw new Secret();
+        };
+    try (Pool pool = new Pool()) {
+      pool.submit(task).get();
+    } catch (ExecutionException e) {
+      print(e.getCause() instanceof Secret);
     }
   }
 

@@ -9,11 +9,13 @@ import scifs.jvm.job.Node;
 import scifs.jvm.job.StandIn;
 import scifs.jvm.job.Variables;
 import scifs.jvm.job.Worker;
+import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Latecomers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.monitor.Waiting;
 
 /**
  * The worker's side of running one task in another JVM. It sends a request to its stand-in there,
@@ -36,6 +38,9 @@ public final class Trip {
 
   /** The task goes on, and asks whether the worker holds the monitor of an object. */
   static final long ASKS_FOR_MONITOR = 4;
+
+  /** The task goes on once the worker has waited on a monitor that it holds. */
+  static final long WAITS = 5;
 
   /** The messages have a few words, and one for each monitor that the worker holds. */
   static final int AREA_BYTES = Heap.PAGE_BYTES;
@@ -66,12 +71,8 @@ public final class Trip {
       return false;
     }
     Message reply = slot.receive();
-    while ((ending = reply.getLong()) == ASKS_FOR_MONITOR) {
-      boolean isHeld = Lines.holdsMonitor(reply.getValue());
-      Message answer = slot.open();
-      answer.putBoolean(isHeld);
-      Coherence.publish();
-      slot.send(answer);
+    while ((ending = reply.getLong()) == ASKS_FOR_MONITOR || ending == WAITS) {
+      slot.send(ending == WAITS ? await(reply, slot) : tellIfHeld(reply, slot));
       reply = slot.receive();
     }
     worker.arrive(reply.getBoolean());
@@ -85,6 +86,33 @@ public final class Trip {
       }
     }
     return isTaken;
+  }
+
+  private static Message tellIfHeld(Message question, MessageSlot slot) {
+    boolean isHeld = Lines.holdsMonitor(question.getValue());
+    Message answer = slot.open();
+    answer.putBoolean(isHeld);
+    Coherence.publish();
+    return answer;
+  }
+
+  /** The thread is at home while it waits, so it has its interrupt status. */
+  private Message await(Message request, MessageSlot slot) {
+    Object object = request.getValue();
+    long millis = request.getLong();
+    int nanos = (int) request.getLong();
+    worker.arrive(request.getBoolean());
+    boolean hasThrown = false;
+    try {
+      Waiting.await(object, millis, nanos);
+    } catch (InterruptedException e) {
+      hasThrown = true;
+    }
+    worker.departAgain();
+    Coherence.publish();
+    Message answer = slot.open();
+    answer.putBoolean(hasThrown);
+    return answer;
   }
 
   /** Returns null if the task cannot leave. It needs no room in the shared heap at home. */
@@ -148,12 +176,19 @@ public final class Trip {
     }
     Throwable failure = (Throwable) outcome;
     if (ending == THROWN_THERE) {
-      List<StackTraceElement> frames = new ArrayList<>(List.of(failure.getStackTrace()));
+      List<StackTraceElement> frames = new ArrayList<>(List.of(framesOf(failure)));
       frames.addAll(List.of(new Throwable().getStackTrace()));
-      failure.setStackTrace(frames.toArray(new StackTraceElement[0]));
+      setFrames(failure, frames.toArray(new StackTraceElement[0]));
     }
     throw Callee.rethrow(failure);
   }
+
+  /** The application may have overridden this method and the next, and does not expect a call. */
+  @Bridge("java/lang/Throwable.getStackTrace(")
+  static native StackTraceElement[] framesOf(Throwable failure);
+
+  @Bridge("java/lang/Throwable.setStackTrace(")
+  static native void setFrames(Throwable failure, StackTraceElement[] frames);
 
   @OnEntry("java/lang/Thread.exit")
   public static void dismissStandIns(Thread thread) {

@@ -22,6 +22,8 @@ final class Visits {
   /** The frames below a task, which the worker replaces with its own. */
   private StackTraceElement[] ownFrames;
 
+  private long trip;
+
   Visits(Node home, Memory memory, long name) {
     slot = new MessageSlot(memory, Trip.AREA_BYTES, name, MessageSlot.SERVER, home);
   }
@@ -29,6 +31,7 @@ final class Visits {
   @Hidden
   void serve() {
     ownFrames = new Throwable().getStackTrace();
+    ThreadContext.of(Thread.currentThread()).holder = this::awaitInWorker;
     for (Message request = slot.receive();
         request.getLong() == Trip.RUN;
         request = slot.receive()) {
@@ -44,7 +47,7 @@ final class Visits {
   private void serve(Message request) {
     Thread thread = Thread.currentThread();
     Progress progress = ThreadContext.of(thread).progress;
-    long trip = request.getLong();
+    trip = request.getLong();
     Task task;
     long[] monitors;
     try {
@@ -53,7 +56,7 @@ final class Visits {
       Variables.setInheritable(thread, request.getValue());
       monitors = request.getLongs();
     } catch (RuntimeException | Error e) {
-      reply(trip, Trip.REFUSED, 0, null, null);
+      reply(Trip.REFUSED, 0, null, null);
       return;
     } finally {
       Latecomers.endDelay();
@@ -76,24 +79,24 @@ final class Visits {
     NativeMonitors.requireNoneAdded(nativeMonitors);
     SharedMonitors.setLender(null);
     SharedMonitors.giveBack(monitors);
-    reply(trip, ending, cpuNanos, outcome, results);
+    reply(ending, cpuNanos, outcome, results);
   }
 
   /** Returns false if the exception was not created by this task. */
   private boolean removeOwnFrames(Throwable failure) {
-    StackTraceElement[] frames = failure.getStackTrace();
+    StackTraceElement[] frames = Trip.framesOf(failure);
     int kept = frames.length - ownFrames.length;
     boolean isNew =
         !Addresses.isShared(failure)
             && kept >= 0
             && Arrays.equals(frames, kept, frames.length, ownFrames, 0, ownFrames.length);
     if (isNew) {
-      failure.setStackTrace(Arrays.copyOf(frames, kept));
+      Trip.setFrames(failure, Arrays.copyOf(frames, kept));
     }
     return isNew;
   }
 
-  private void reply(long trip, long ending, long cpuNanos, Object outcome, Results results) {
+  private void reply(long ending, long cpuNanos, Object outcome, Results results) {
     Thread thread = Thread.currentThread();
     Message reply = slot.open();
     reply.putLong(ending);
@@ -110,6 +113,28 @@ final class Visits {
       throw Heap.fail("a task cannot return its results, because memory has run out; raise --heap");
     }
     slot.send(reply);
+  }
+
+  /** The trip ends for the time of the wait, and another begins afterwards. */
+  private boolean awaitInWorker(Object object, long millis, int nanos) throws InterruptedException {
+    if (!isHeldByWorker(object)) {
+      return false;
+    }
+    Thread thread = Thread.currentThread();
+    Message request = slot.open();
+    request.putLong(Trip.WAITS);
+    request.putObject(object);
+    request.putLong(millis);
+    request.putLong(nanos);
+    Coherence.publish();
+    request.putBoolean(StandIn.of(thread).endTask(trip++));
+    slot.send(request);
+    Message answer = slot.receive();
+    StandIn.of(thread).beginTask();
+    if (answer.getBoolean()) {
+      throw new InterruptedException();
+    }
+    return true;
   }
 
   private boolean isHeldByWorker(Object object) {

@@ -140,6 +140,13 @@ public final class Worker {
     return true;
   }
 
+  /** Begins a further trip for the same task, even if the thread is interrupted. */
+  public synchronized void departAgain() {
+    destination = Job.node(previousRank);
+    trips++;
+    passOnStatus();
+  }
+
   /** Ends a trip with the status that the stand-in has had. */
   public synchronized void arrive(boolean isInterrupted) {
     destination = null;
@@ -156,19 +163,24 @@ public final class Worker {
   @OnReturn("java/lang/Thread.interrupt()")
   public static void passOnInterrupt(Thread thread) {
     Worker worker = other(thread);
-    if (worker == null) {
-      return;
+    if (worker != null) {
+      worker.passOnStatus();
     }
-    synchronized (worker) {
-      if (worker.destination != null && ThreadFields.isInterrupted(thread)) {
-        // Clearing the status afterwards would lose a second interrupt that has come meanwhile.
-        ThreadFields.setInterrupted(thread, false);
-        long trip = worker.trips;
-        if (!worker.destination.call(() -> StandIn.of(thread).interrupt(trip))) {
-          ThreadFields.setInterrupted(thread, true);
-        }
+  }
+
+  private synchronized void passOnStatus() {
+    if (destination != null && ThreadFields.isInterrupted(thread)) {
+      // Clearing the status afterwards would lose a second interrupt that has come meanwhile.
+      ThreadFields.setInterrupted(thread, false);
+      if (!interruptIn(destination, thread, trips)) {
+        ThreadFields.setInterrupted(thread, true);
       }
     }
+  }
+
+  /** This is static, so that the request does not share the worker. */
+  private static boolean interruptIn(Node node, Thread thread, long trip) {
+    return node.call(() -> StandIn.of(thread).interrupt(trip));
   }
 
   @OnReturn("java/lang/Thread.isInterrupted()")

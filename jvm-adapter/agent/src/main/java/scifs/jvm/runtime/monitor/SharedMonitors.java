@@ -302,7 +302,7 @@ public final class SharedMonitors {
     }
   }
 
-  private static void wakeNotified(Hold hold) {
+  static void wakeNotified(Hold hold) {
     if (hold.notified != null) {
       long[] pages = hold.notified.toArray();
       hold.notified = null;

@@ -56,6 +56,9 @@ public final class ThreadContext {
   /** The addresses of the monitors for which it has said so during this call. */
   Longs lent;
 
+  /** The worker of a stand-in, or null. */
+  public Holder holder;
+
   /** The classes whose initializers the thread is running for the job. */
   public final List<ClassPool.Entry> initializers = new ArrayList<>();
 

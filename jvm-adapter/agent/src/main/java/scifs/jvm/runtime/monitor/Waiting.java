@@ -92,12 +92,25 @@ public final class Waiting {
     boolean isValid = millis >= 0 && nanos >= 0 && nanos <= 999_999;
     Hold hold = isValid ? SharedMonitors.ownOrLentHoldOf(object) : null;
     if (hold != null) {
-      awaitShared(hold, timeoutNanos(millis, nanos));
+      if (!awaitInHolder(hold, object, millis, nanos)) {
+        awaitShared(hold, timeoutNanos(millis, nanos));
+      }
     } else if (isValid && Marks.isActive() && Thread.holdsLock(object)) {
       awaitLocal(object, millis, nanos);
     } else {
       awaitInJvm(object, millis, nanos);
     }
+  }
+
+  /** Returns false unless a stand-in has borrowed the hold from its worker. */
+  private static boolean awaitInHolder(Hold hold, Object object, long millis, int nanos)
+      throws InterruptedException {
+    Holder holder = ThreadContext.of(Thread.currentThread()).holder;
+    if (holder == null || !hold.isLent && hold.object != null) {
+      return false;
+    }
+    SharedMonitors.wakeNotified(hold);
+    return holder.await(object, millis, nanos);
   }
 
   private static void awaitInJvm(Object object, long millis, int nanos)
