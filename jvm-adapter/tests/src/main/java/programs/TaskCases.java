@@ -16,6 +16,7 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CountedCompleter;
 import java.util.concurrent.ExecutionException;
@@ -146,7 +147,7 @@ public final class TaskCases {
     ThreadLocal<List<String>> log = ThreadLocal.withInitial(ArrayList::new);
     ThreadLocal<String> removed = new ThreadLocal<>();
     ThreadLocal<String> created = new ThreadLocal<>();
-    List<Object> afterwards = new ArrayList<>();
+    List<Object> afterwards = new CopyOnWriteArrayList<>();
     Pool pool =
         new Pool() {
           @Override
@@ -378,7 +379,7 @@ public final class TaskCases {
     CountDownLatch done = new CountDownLatch(1);
     pool.execute(done::countDown);
     done.await();
-    print(afterwards.subList(0, 2));
+    print(afterwards.get(0), afterwards.get(1));
     pool.close();
   }
 

@@ -45,8 +45,14 @@ public final class Tasks {
         && !context.isInTask
         && context.role instanceof Worker
         && Gateway.isActive()
-        && isOfApplication(target)
+        && (isOfApplication(target) || isHttpExchange(target))
         && !(target instanceof FutureTask);
+  }
+
+  /** The JDK's server gives these to a pool of the application, and they call its handlers. */
+  private static boolean isHttpExchange(Object target) {
+    return target != null
+        && target.getClass().getName().equals("sun.net.httpserver.ServerImpl$Exchange");
   }
 
   private static boolean isOfApplication(Object object) {

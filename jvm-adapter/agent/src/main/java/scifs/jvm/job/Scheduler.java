@@ -135,8 +135,9 @@ public final class Scheduler {
         Job.warnOnce(
             "tasks that stay home",
             String.format(
-                "the tasks of %s stay in rank %d for now, because other JVMs made them slower",
-                code.name, Job.rank()));
+                "the tasks of %s in \"%s\" and similar threads stay in rank %d for now, because other"
+                    + " JVMs made them slower; --place for those threads prevents the attempts",
+                code.name, context.thread.getName(), Job.rank()));
       }
     }
   }
