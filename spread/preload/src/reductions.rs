@@ -78,7 +78,8 @@ impl Clauses {
         if descriptor.next != 0 {
             sys::fail("the program has a task reduction of an unknown form; set SCIFS_OWN_OPENMP=1");
         }
-        let (block_bytes, alignment) = (descriptor.block_bytes, descriptor.blocks);
+        let block_bytes = descriptor.block_bytes;
+        let alignment = descriptor.blocks;
         let memory = allocate(threads * block_bytes + alignment);
         let start = (memory.as_ptr() as usize).next_multiple_of(alignment);
         let blocks = start..start + threads * block_bytes;

@@ -239,7 +239,8 @@ impl<'a> Tasks<'a> {
         if clauses.is_empty() || self.current.borrow().children.is_none() {
             return;
         }
-        let (successors, counter) = (Successors::new(), Counter::new(self.member().number));
+        let successors = Successors::new();
+        let counter = Counter::new(self.member().number);
         let unblocked =
             self.current.borrow_mut().dependences.add(&successors, clauses, Waiter::Parent(counter.add()));
         if unblocked.is_none() {
@@ -263,7 +264,8 @@ impl<'a> Tasks<'a> {
     pub(crate) fn begin_group(&self) {
         let mut taskgroup = self.taskgroup.borrow_mut();
         let outer = Box::new(mem::take(&mut *taskgroup));
-        let (reductions, lineage) = (outer.reductions, outer.lineage.clone());
+        let reductions = outer.reductions;
+        let lineage = outer.lineage.clone();
         *taskgroup = Taskgroup { counter: None, reductions, lineage, outer: Some(outer) };
     }
 

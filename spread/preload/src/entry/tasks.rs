@@ -105,7 +105,8 @@ impl Template {
     }
 
     fn request<'a>(&self, may_defer: bool, dependences: &'a [Dependence]) -> Request<'a> {
-        let (is_final, is_detached) = (self.flags & FINAL != 0, self.flags & DETACH != 0);
+        let is_final = self.flags & FINAL != 0;
+        let is_detached = self.flags & DETACH != 0;
         Request { function: self.function, is_final, may_defer, is_detached, dependences }
     }
 
