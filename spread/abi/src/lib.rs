@@ -23,6 +23,8 @@ pub const HOME_GATE: usize = 0x5000_0000_0000;
 /// The address of the instructions `syscall; ret`, which reach the kernel of the rank on which the thread is
 /// running. Such a call needs no trap, but it may fail with `EFAULT` although its arguments are valid.
 pub const LOCAL_GATE: usize = HOME_GATE + 16;
+/// The address of a word with the number of the rank on which the reader is running.
+pub const RANK_NUMBER: usize = HOME_GATE + 24;
 
 /// Returns the size of the sparse file for a process's memory, given the memory of the cluster. Programs
 /// reserve far more addresses than they touch.
@@ -195,6 +197,8 @@ pub mod call {
     pub const CLOCK: i64 = BOARD + 7;
     /// Takes the first three arguments of [`MEET`]. The party's present or next wait there ends with [`ROUSED`].
     pub const ROUSE: i64 = BOARD + 8;
+    /// The same as [`MEET`], but not for a team of OpenMP, so that a child of fork(2) may use it too.
+    pub const GATHER: i64 = BOARD + 9;
 
     /// The result of [`MEET`] if the round is not complete. The party still counts as having reached it.
     pub const ROUSED: usize = isize::MAX as usize;

@@ -42,6 +42,15 @@ impl Event {
 
     fn wait_as(&self, bits: u32, seen: u32, threads: usize) {
         self.poll(seen, threads);
+        self.sleep_as(bits, seen);
+    }
+
+    /// Waits without using the CPU, which a program expects of anything but OpenMP.
+    pub(crate) fn sleep_until_change(&self, seen: u32) {
+        self.sleep_as(ALL, seen);
+    }
+
+    fn sleep_as(&self, bits: u32, seen: u32) {
         while self.count() == seen {
             self.sleepers.fetch_add(1, SeqCst);
             sys::futex_wait(&self.count, seen, bits);

@@ -5,12 +5,12 @@
 use std::arch::asm;
 use std::ffi::{CStr, c_void};
 use std::sync::OnceLock;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicPtr, AtomicU32};
 use std::time::Duration;
 use std::{io, ptr};
 
-use scifs_spread_abi::{Board, LOCAL_GATE, call};
+use scifs_spread_abi::{Board, LOCAL_GATE, RANK_NUMBER, call};
 
 /// Makes one of the calls in [`call`].
 pub(crate) fn ask_rank(number: i64, given: &[usize]) -> usize {
@@ -21,6 +21,12 @@ pub(crate) fn ask_rank(number: i64, given: &[usize]) -> usize {
 
 pub(crate) fn is_spread() -> bool {
     board().is_spread.load(Relaxed)
+}
+
+/// Returns the rank on which the thread happens to run.
+pub(crate) fn rank() -> usize {
+    // SAFETY: every rank maps this word.
+    unsafe { (RANK_NUMBER as *const usize).read_volatile() }
 }
 
 pub(crate) fn board() -> &'static Board {
@@ -129,6 +135,42 @@ pub(crate) fn map_anonymous(bytes: usize) -> io::Result<usize> {
     match unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) } {
         libc::MAP_FAILED => Err(io::Error::last_os_error()),
         address => Ok(address as usize),
+    }
+}
+
+/// A box that is filled at most once. Unlike a [`OnceLock`], it is a single word, which is null until then.
+#[derive(Debug)]
+#[repr(transparent)]
+pub(crate) struct OnceBox<T: Send + Sync>(AtomicPtr<T>);
+
+impl<T: Send + Sync> Default for OnceBox<T> {
+    fn default() -> Self {
+        Self(AtomicPtr::default())
+    }
+}
+
+impl<T: Send + Sync> OnceBox<T> {
+    pub(crate) fn get(&self) -> Option<&T> {
+        // SAFETY: the pointer is null, or that of a box which lives as long as this value.
+        unsafe { self.0.load(SeqCst).as_ref() }
+    }
+
+    /// Drops the value if another thread has been faster.
+    pub(crate) fn set(&self, value: T) {
+        let new = Box::into_raw(Box::new(value));
+        if self.0.compare_exchange(ptr::null_mut(), new, SeqCst, SeqCst).is_err() {
+            drop(Self(new.into()));
+        }
+    }
+}
+
+impl<T: Send + Sync> Drop for OnceBox<T> {
+    fn drop(&mut self) {
+        let pointer = *self.0.get_mut();
+        if !pointer.is_null() {
+            // SAFETY: the pointer is that of a box, which nothing else owns.
+            drop(unsafe { Box::from_raw(pointer) });
+        }
     }
 }
 

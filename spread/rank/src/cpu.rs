@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 
 use rustix::io::{Errno, Result};
 use rustix::thread::futex;
-use scifs_spread_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
+use scifs_spread_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES, RANK_NUMBER};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
@@ -714,7 +714,7 @@ pub(crate) fn catch(signal: i32, flags: u64) -> Result<()> {
 }
 
 /// Prepares the process for running the program, and returns the signal mask that it had.
-pub(crate) fn take_over() -> u64 {
+pub(crate) fn take_over(rank: usize) -> u64 {
     const SYSCALL_AND_RETURN: [u8; 3] = [0x0f, 0x05, 0xc3];
     if auxiliary_value(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 || !is_x86_feature_detected!("xsave") {
         report::fail(
@@ -732,7 +732,11 @@ pub(crate) fn take_over() -> u64 {
     }
     // The first reading of a clock looks for the kernel's vDSO.
     clocks::now();
-    map_code(HOME_GATE, &[&[0; LOCAL_GATE - HOME_GATE][..], &SYSCALL_AND_RETURN].concat());
+    let mut gate = vec![0; LOCAL_GATE - HOME_GATE];
+    gate.extend(SYSCALL_AND_RETURN);
+    gate.resize(RANK_NUMBER - HOME_GATE, 0);
+    gate.extend(rank.to_ne_bytes());
+    map_code(HOME_GATE, &gate);
     mask
 }
 

@@ -141,7 +141,7 @@ fn run_program(mut settings: Settings) -> ! {
     let file = settings.program_file.map_or_else(|| loader::open(name).or_fail(&operation), report::inherit);
     let program = Program::resolve(name, file, std::env::args_os().collect()).or_fail(&operation);
     let actions = Actions::inherit();
-    let signals = Signals::new(actions, cpu::take_over());
+    let signals = Signals::new(actions, cpu::take_over(0));
     vdso::map();
     let runner = Runner::new();
     runner.cpu.attach();

@@ -1,4 +1,4 @@
-//! The exported functions. Their signatures are those of libgomp, without the last arguments if those are
+//! The exported functions. The signatures for OpenMP are those of libgomp, without the last arguments if those are
 //! unused. A rank hides them from a program that needs any other, except for those that libgomp can answer
 //! itself.
 
@@ -18,6 +18,7 @@ macro_rules! export {
     };
 }
 
+mod barriers;
 mod constructs;
 mod loops;
 mod routines;

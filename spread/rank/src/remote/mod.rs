@@ -54,7 +54,7 @@ pub(crate) fn serve(
     let processor = Processor::of_this_machine().clone();
     // Otherwise rank 0 sends no threads.
     if processor.check_alone().is_ok() {
-        cpu::take_over();
+        cpu::take_over(settings.rank);
         vdso::map();
     }
     if let Hello::Attach { name, .. } | Hello::Host { name, .. } = &hello {

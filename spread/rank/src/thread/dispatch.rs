@@ -25,13 +25,14 @@ const ARCH_SET_FS: i32 = 0x1002;
 const ARCH_GET_FS: i32 = 0x1003;
 
 /// The calls that any rank answers, or in which a thread only waits for others.
-pub(super) const CALLS_WITHOUT_HOME: [i64; 8] = [
+pub(super) const CALLS_WITHOUT_HOME: [i64; 9] = [
     SYS_futex,
     SYS_sched_yield,
     SYS_getcpu,
     SYS_nanosleep,
     SYS_clock_nanosleep,
     call::MEET,
+    call::GATHER,
     call::ROUSE,
     call::STOP,
 ];
@@ -79,7 +80,7 @@ impl Thread {
         let pass_on = || calls::pass_on(request, &process.executable.link);
         let done = |()| 0;
         match request.number {
-            call::BOARD..=call::FAIL | call::ROUSE => self.answer_library(request),
+            call::BOARD..=call::FAIL | call::ROUSE | call::GATHER => self.answer_library(request),
             call::CLOCK => Ok(clocks::read_for_program(first as i64) as usize),
             SYS_futex => self.futex(request),
             SYS_sched_yield => request.make(),
@@ -365,6 +366,7 @@ impl Thread {
             (call::WARN, _) => report::warn(&message()?),
             (call::FAIL, _) => report::fail(message()?),
             (call::PREFER, Some(seat)) => self.process.seats.prefer(seat, first),
+            (call::GATHER, _) => return self.process.meetings.meet(request),
             (call::MEET, _) if !self.is_child() => return self.process.meetings.meet(request),
             (call::MEET, _) => report::fail(
                 "a child of fork cannot finish its parent's parallel region; let it call exec or _exit",

@@ -45,6 +45,14 @@ fn run_on_both_ranks(hosts: &Hosts, options: &str, line: &str) -> String {
 }
 
 #[test]
+fn barriers_of_threads_move_no_pages_and_suit_any_threads_on_any_ranks() {
+    let hosts = Hosts::new("barriers");
+    hosts.compile_without_openmp("bin/barriers", "gcc barriers.c");
+    hosts.assert_native_output("", "--threads 2 --distribute always", "barriers");
+    hosts.assert_native_output("MOVES=1", "--threads 2 --distribute random-threads", "barriers");
+}
+
+#[test]
 fn xz_and_zstd_compress_as_they_do_natively() {
     let hosts = Hosts::new("compressors");
     let input: String = (0..500_000_u64).map(|line| format!("{}\n", line * line % 1_000_003)).collect();
