@@ -432,8 +432,16 @@ public final class HeapUse {
 
   /** The pool's worker cannot take the second task. */
   public static void poolWithoutRoom() throws Exception {
+    overfillBetweenTasks(Cluster.executorAt(Cluster.size() - 1));
+  }
+
+  /** The second task cannot leave its worker. */
+  public static void taskWithoutRoom() throws Exception {
+    overfillBetweenTasks(Executors.newSingleThreadExecutor());
+  }
+
+  private static void overfillBetweenTasks(ExecutorService pool) throws Exception {
     Object[] slots = sharedSlots();
-    ExecutorService pool = Cluster.executorAt(Cluster.size() - 1);
     pool.submit(() -> slots.length).get();
     overfill(slots);
     print(pool.submit(() -> slots.length).get());

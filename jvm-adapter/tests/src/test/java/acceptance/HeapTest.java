@@ -127,6 +127,7 @@ class HeapTest {
   @ParameterizedTest(name = "{0}")
   @CsvSource({
     "poolWithoutRoom, 0, a thread could not|cannot recover",
+    "taskWithoutRoom, 1, cannot recover",
     "volatileStoreWithoutRoom, 1, could not pass on its changes"
   })
   void synchronizationThatLacksRoomEndsTheJob(String scenario, int jdkIndex, String reason)

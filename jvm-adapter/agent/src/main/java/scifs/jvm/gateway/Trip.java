@@ -2,6 +2,7 @@ package scifs.jvm.gateway;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import jdk.internal.vm.annotation.Hidden;
 import scifs.jvm.job.Job;
@@ -11,6 +12,7 @@ import scifs.jvm.job.Variables;
 import scifs.jvm.job.Worker;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.OnEntry;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Latecomers;
@@ -48,6 +50,7 @@ public final class Trip {
   private static final int MONITORS_MAX = 256;
 
   private static final AtomicLong SLOTS = new AtomicLong();
+  private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
   private final Worker worker;
   private final int rank;
@@ -115,7 +118,7 @@ public final class Trip {
     return answer;
   }
 
-  /** Returns null if the task cannot leave. It needs no room in the shared heap at home. */
+  /** Returns null if the task cannot leave. */
   private MessageSlot send(Task task) {
     MessageSlot slot;
     Message request;
@@ -135,6 +138,7 @@ public final class Trip {
       request.putLongs(monitors);
       Coherence.publish();
     } catch (OutOfMemoryError e) {
+      warnOnce("tasks stay in their pool's JVM, because its memory has run out; raise -Xmx");
       return null;
     }
     if (!worker.depart(rank)) {
@@ -142,6 +146,13 @@ public final class Trip {
     }
     slot.send(request);
     return slot;
+  }
+
+  /** Unlike the job's usual warnings, this needs no room in the shared heap. */
+  static void warnOnce(String message) {
+    if (!HAS_WARNED.getAndSet(true)) {
+      Native.warn(message);
+    }
   }
 
   private MessageSlot connect() {

@@ -56,6 +56,9 @@ final class Visits {
       Variables.setInheritable(thread, request.getValue());
       monitors = request.getLongs();
     } catch (RuntimeException | Error e) {
+      Trip.warnOnce(
+          "a task stays in its pool's JVM, because loading it here has thrown "
+              + e.getClass().getName());
       reply(Trip.REFUSED, 0, null, null);
       return;
     } finally {
