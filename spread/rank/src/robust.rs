@@ -6,8 +6,9 @@
 use rustix::io::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::cpu::Call;
+use crate::cpu::{self, Call};
 use crate::memory;
+use crate::report::OrFail;
 
 /// The kernel's limit on the length of a list.
 const MUTEXES_MAX: usize = 2048;
@@ -34,6 +35,21 @@ impl RobustList {
         let links = std::iter::successors(Some(first), next).take(MUTEXES_MAX);
         let held = links.filter(|link| link & !1 != self.0);
         held.chain((pending != 0).then_some(pending)).map(|link| (link & !1).wrapping_add(offset)).collect()
+    }
+
+    /// Does the work of the kernel's `exit_robust_list` for the calling thread.
+    pub(crate) fn abandon(self, wake_one: impl Fn(usize)) {
+        // The kernel must not follow the list once another thread may have freed it.
+        Self::default().register().or_fail("end a thread");
+        let id = cpu::thread_id() as u32;
+        for word in self.words() {
+            let is_own = |value| value & libc::FUTEX_TID_MASK == id;
+            let abandoned =
+                |value| is_own(value).then_some(value & libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED);
+            if memory::update_word(word, abandoned).is_ok() {
+                wake_one(word);
+            }
+        }
     }
 
     /// Returns whether other processes may be able to see one of the mutexes.

@@ -9,7 +9,7 @@ use rustix::io::{Errno, Result};
 use zerocopy::{Immutable, IntoBytes};
 
 use crate::cpu::{
-    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, SIGNAL_MAX, SS_AUTODISARM, Signal,
+    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, RESTART, SIGNAL_MAX, SS_AUTODISARM, Signal,
     SignalStack, UserContext, bit,
 };
 use crate::{lock, memory};
@@ -92,7 +92,57 @@ impl Signals {
         Self { stack: self.stack, ..Self::new(lock(&self.actions).clone(), self.mask) }
     }
 
-    pub(crate) fn sigaction(&mut self, signal: i32, new: usize, old: usize) -> Result<()> {
+    /// Performs a system call if it concerns this state. `pass_on` gives it to the kernel.
+    pub(crate) fn perform(
+        &mut self,
+        context: &mut Context,
+        call: Call,
+        pass_on: impl FnOnce() -> Result<usize>,
+    ) -> Option<Result<usize>> {
+        const SET_BYTES: usize = size_of::<u64>();
+        let done = |()| 0;
+        Some(match (call.number, call.arguments) {
+            (libc::SYS_rt_sigaction, [signal, new, old, SET_BYTES, ..]) => {
+                self.sigaction(signal as i32, new, old).map(done)
+            }
+            (libc::SYS_rt_sigprocmask, [how, new, old, SET_BYTES, ..]) => {
+                self.sigprocmask(how as i32, new, old).map(done)
+            }
+            (libc::SYS_rt_sigaction | libc::SYS_rt_sigprocmask, _) => Err(Errno::INVAL),
+            (libc::SYS_sigaltstack, [new, old, ..]) => self.sigaltstack(context, new, old).map(done),
+            (libc::SYS_rt_sigreturn, _) => self.sigreturn(context),
+            (libc::SYS_rt_sigpending, [set, SET_BYTES, ..]) => pass_on()
+                .and_then(|_| memory::read::<u64>(set))
+                .and_then(|pending| memory::write(set, &(pending | self.withheld())))
+                .map(done),
+            (libc::SYS_rt_sigtimedwait, [set, details, ..]) => {
+                match memory::read(set).ok().and_then(|set| self.take_withheld(set)) {
+                    Some(signal) => memory::write_optional(details, &signal).map(|()| signal.number as usize),
+                    None => pass_on(),
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns whether a withheld signal interrupts a system call, which may have a mask of its own.
+    pub(crate) fn interrupts_at_once(&self, temporary_mask: Option<u64>) -> bool {
+        self.withheld() & !temporary_mask.unwrap_or(self.mask) != 0
+    }
+
+    /// Returns the error that the program gets for a call that has failed with `EINTR`.
+    pub(crate) fn end_interrupted_call(&mut self, temporary_mask: Option<u64>) -> Errno {
+        // The program must not notice a signal that only this process has wanted to catch.
+        let has_caught = cpu::take_tick() || cpu::has_curfew_arrived() || cpu::caught().next().is_some();
+        let mask = temporary_mask.unwrap_or(self.mask);
+        let is_unnoticed = has_caught && self.flags_of_next_handler(mask).is_none();
+        if let Some(mask) = temporary_mask {
+            self.suspend(mask);
+        }
+        if is_unnoticed { RESTART } else { Errno::INTR }
+    }
+
+    fn sigaction(&mut self, signal: i32, new: usize, old: usize) -> Result<()> {
         if !(1..=SIGNAL_MAX).contains(&signal) {
             return Err(Errno::INVAL);
         }
@@ -105,7 +155,7 @@ impl Signals {
         memory::write_optional(old, &previous)
     }
 
-    pub(crate) fn sigprocmask(&mut self, how: i32, new: usize, old: usize) -> Result<()> {
+    fn sigprocmask(&mut self, how: i32, new: usize, old: usize) -> Result<()> {
         let previous = self.mask;
         if let Some(set) = memory::read_optional::<u64>(new)? {
             self.set_mask(match how {
@@ -125,16 +175,16 @@ impl Signals {
     }
 
     /// Replaces the mask until the handlers have been called that have interrupted a call with its own mask.
-    pub(crate) fn suspend(&mut self, mask: u64) {
+    fn suspend(&mut self, mask: u64) {
         self.suspended_mask = Some(std::mem::replace(&mut self.mask, mask));
     }
 
     /// Returns the set of the pending signals that the kernel does not know of.
-    pub(crate) fn withheld(&self) -> u64 {
+    fn withheld(&self) -> u64 {
         self.withheld.iter().fold(0, |set, signal| set | bit(signal.number))
     }
 
-    pub(crate) fn take_withheld(&mut self, set: u64) -> Option<Signal> {
+    fn take_withheld(&mut self, set: u64) -> Option<Signal> {
         let index = self.withheld.iter().position(|signal| set & bit(signal.number) != 0)?;
         Some(self.withheld.remove(index))
     }
@@ -162,7 +212,7 @@ impl Signals {
         actions.find(|action| action.handler > libc::SIG_IGN).map(|action| action.flags as i32)
     }
 
-    pub(crate) fn sigaltstack(&mut self, context: &Context, new: usize, old: usize) -> Result<()> {
+    fn sigaltstack(&mut self, context: &Context, new: usize, old: usize) -> Result<()> {
         let previous = self.describe_stack(context);
         if let Some(stack) = memory::read_optional(new)? {
             self.set_stack(context, stack)?;
@@ -263,7 +313,7 @@ impl Signals {
     }
 
     /// Returns from a handler, and returns the value of `rax` that it has interrupted.
-    pub(crate) fn sigreturn(&mut self, context: &mut Context) -> Result<usize> {
+    fn sigreturn(&mut self, context: &mut Context) -> Result<usize> {
         let saved: UserContext = memory::read(context.registers.rsp)?;
         self.set_mask(saved.mask)?;
         // Like the kernel, this ignores a stack that cannot be set.

@@ -14,7 +14,7 @@ use scifs_spread_abi::{PAGE_BYTES, call};
 use super::Thread;
 use super::pause::Pause;
 use crate::calls::Bulk;
-use crate::cpu::{self, Call, RESTART};
+use crate::cpu::{self, Call};
 use crate::link::Key;
 use crate::memory::paging;
 use crate::space::Space;
@@ -54,28 +54,18 @@ impl Thread {
         }
         cpu::take_tick();
         let temporary_mask = calls::temporary_mask(&request);
-        let mask = temporary_mask.unwrap_or(self.signals.mask);
-        let result = if self.signals.withheld() & !mask != 0 {
+        let result = if self.signals.interrupts_at_once(temporary_mask) {
             Err(Errno::INTR)
         } else if self.seat.is_some() && numbers_descriptors(&request) {
             paging::number_descriptors(|| self.dispatch(request))
         } else {
             self.dispatch(request)
         };
-        if result != Err(Errno::INTR) {
-            return result;
-        }
-        // The program must not notice a signal that only this process has wanted to catch.
-        let has_caught = cpu::take_tick() || cpu::has_curfew_arrived() || cpu::caught().next().is_some();
-        let is_unnoticed = has_caught && self.signals.flags_of_next_handler(mask).is_none();
-        if let Some(mask) = temporary_mask {
-            self.signals.suspend(mask);
-        }
-        if is_unnoticed { Err(RESTART) } else { result }
+        if result == Err(Errno::INTR) { Err(self.signals.end_interrupted_call(temporary_mask)) } else { result }
     }
 
     fn dispatch(&mut self, request: Call) -> Result<usize> {
-        let [first, second, third, fourth, ..] = request.arguments;
+        let [first, second, third, ..] = request.arguments;
         let process = self.process;
         let pass_on = || calls::pass_on(request, &process.executable.link);
         let done = |()| 0;
@@ -122,21 +112,7 @@ impl Thread {
             SYS_setuid | SYS_setgid | SYS_setreuid | SYS_setregid | SYS_setresuid | SYS_setresgid
             | SYS_setgroups | SYS_capset | SYS_chroot | SYS_pivot_root => self.change_privileges(request),
 
-            SYS_rt_sigaction | SYS_rt_sigprocmask if fourth != size_of::<u64>() => Err(Errno::INVAL),
-            SYS_rt_sigaction => self.signals.sigaction(first as i32, second, third).map(done),
-            SYS_rt_sigprocmask => self.signals.sigprocmask(first as i32, second, third).map(done),
-            SYS_sigaltstack => self.signals.sigaltstack(&self.context, first, second).map(done),
-            SYS_rt_sigreturn => self.signals.sigreturn(&mut self.context),
-            SYS_rt_sigpending if second == size_of::<u64>() => {
-                pass_on()?;
-                memory::write(first, &(memory::read::<u64>(first)? | self.signals.withheld())).map(done)
-            }
-            SYS_rt_sigtimedwait => {
-                match memory::read(first).ok().and_then(|set| self.signals.take_withheld(set)) {
-                    Some(signal) => memory::write_optional(second, &signal).map(|()| signal.number as usize),
-                    None => pass_on(),
-                }
-            }
+            _ if let Some(result) = self.signals.perform(&mut self.context, request, pass_on) => result,
 
             SYS_clone => self.clone(request.arguments),
             SYS_fork => self.clone([SIGCHLD as usize, 0, 0, 0, 0, 0]),

@@ -7,7 +7,6 @@ use crate::cpu::{self, Call, RESTART};
 use crate::futex::{self, Operation, Place, Wait, Wake};
 use crate::memory::paging::Pin;
 use crate::memory::{self, Stage, image};
-use crate::report::OrFail;
 use crate::robust::RobustList;
 use crate::wire::Order;
 
@@ -181,17 +180,7 @@ impl Thread {
         Ok(0)
     }
 
-    /// Does the work of the kernel's `exit_robust_list`.
     pub(super) fn abandon_robust_mutexes(&self) {
-        // The kernel must not follow the list once another thread may have freed it.
-        RobustList::default().register().or_fail("end a thread");
-        for word in self.context.robust_list.words() {
-            let is_own = |value| owner(value) == self.id() as u32;
-            let abandoned =
-                |value| is_own(value).then_some(value & libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED);
-            if memory::update_word(word, abandoned).is_ok() {
-                self.wake_one(word);
-            }
-        }
+        self.context.robust_list.abandon(|word| self.wake_one(word));
     }
 }
