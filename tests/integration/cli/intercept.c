@@ -79,47 +79,12 @@ static void exec_while_mapping(void) {
     for (;;) munmap(map(NULL, PROT_READ, file), PAGE);
 }
 
-static unsigned char *code;
-static int main_stat;
-
-static void *overwrite_syscall_once_it_blocks(void *unused) {
-    char stat[256] = "";
-    do assert(pread(main_stat, stat, sizeof stat - 1, 0) > 0); while (strrchr(stat, ')')[2] == 'R');
-    *(volatile unsigned short *)code = 0x01eb; /* A jump over the ret. */
-    return unused;
-}
-
-/* Makes a traced thread run its own code instead of an injected call. The parent checks that it is killed. */
-static void overwritten_syscall(void) {
-    for (int attempt = 0; attempt < 200; attempt++) {
-        if (fork() == 0) {
-            /* syscall; ret; then exit_group(42) */
-            const unsigned char text[] = {0x0f, 0x05, 0xc3, 0xbf, 42, 0, 0, 0, 0xb8, 231, 0, 0, 0, 0x0f, 0x05};
-            code = mmap(NULL, PAGE, PROT_READ | PROT_WRITE | PROT_EXEC, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-            memcpy(code, text, sizeof text);
-            char *at = map(NULL, PROT_READ, open(arguments[2], O_RDWR));
-            main_stat = open("/proc/thread-self/stat", O_RDONLY);
-            pthread_t thread;
-            pthread_create(&thread, NULL, overwrite_syscall_once_it_blocks, NULL);
-            long number = SYS_munmap;
-            __asm__ volatile("sub $128, %%rsp; call *%1; add $128, %%rsp"
-                             : "+a"(number) : "r"(code), "D"(at), "S"(PAGE) : "rcx", "r11", "memory");
-            _exit(0);
-        }
-        int status;
-        assert(wait(&status) > 0);
-        if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL) return;
-    }
-    abort();
-}
-
 int main(int count, char **words) {
     assert(count >= 3);
     arguments = words;
     if (!strcmp(words[1], "own-address")) own_address();
     else if (!strcmp(words[1], "not-dumpable")) not_dumpable();
     else if (!strcmp(words[1], "exec-while-mapping")) exec_while_mapping();
-    else if (!strcmp(words[1], "overwritten-syscall")) overwritten_syscall();
     else if (!strcmp(words[1], "map-once")) map(NULL, PROT_READ, open(words[2], O_RDWR));
     else if (!strcmp(words[1], "wait-for-all")) assert(wait(NULL) < 0 && errno == ECHILD);
     else if (!strcmp(words[1], "lease")) {

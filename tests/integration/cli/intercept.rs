@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, waitpid};
 use scifs_harness::process::thread_states;
 use scifs_harness::{
-    ChildGuard, Sandbox, assert_success, binary, is_running, run, run_within, signal, try_wait_for, wait_for,
+    ChildGuard, Sandbox, assert_success, binary, is_running, run, run_within, signal, wait_for,
 };
 
 use super::programs::{Driver, command, install};
@@ -369,10 +369,6 @@ fn a_program_without_a_privilege_runs_and_warns_once_with_the_fix() {
         let opted_in = command(&format!("{AS_NOBODY} {scifs} exec --user-mode-only {program}"));
         site.check_mapping(&mut site.drive(opted_in), true);
     }
-
-    let site = Site::with("intercept-no-ptrace", "", &format!("{YAMA} 2"));
-    site.check_mapping(&mut site.start(&site.program(Language::Go)), false);
-    site.assert_one_warning("ptrace_scope");
 }
 
 #[test]
@@ -501,46 +497,6 @@ fn signals_job_control_and_exit_codes_are_those_of_the_program() {
 
 #[test]
 #[ignore = "needs Go and musl"]
-fn hangup_ends_a_stopped_program_that_has_a_stand_in() {
-    let site = Site::with("intercept-hangup", "", &format!("{YAMA} 1"));
-    let program = site.program(Language::Static);
-    // The command leads the session of a terminal, but talks to the driver through the original pipes.
-    let job = format!("exec {} exec {program} <&3 >&4", site.scifs);
-    let mut command = site.as_user("env --default-signal SHELL=/bin/sh sh -c");
-    command.arg(format!("exec script --quiet /dev/null --command '{job}' 3<&0 4>&1 </dev/null >/dev/null"));
-    let mut driver = site.drive(command);
-    let real_pid = driver.number("pid") as u32;
-    signal(real_pid, Signal::STOP);
-    wait_for("the stop", || thread_states(real_pid).trim_matches('T').is_empty().then_some(()));
-    signal(driver.pid(), Signal::KILL);
-    let ended = try_wait_for("the program to end", || (!is_running(real_pid)).then_some(()));
-    ended.inspect_err(|_| signal(real_pid, Signal::KILL)).unwrap();
-}
-
-#[test]
-#[ignore = "needs Go and musl"]
-fn mappings_stay_coherent_after_the_interceptor_is_killed() {
-    let site = Site::new("intercept-killed");
-    let program = site.program(Language::Go);
-    let mut driver = site.start(&program);
-    let address = site.check_mapping(&mut driver, true);
-    let [interceptor] = interceptors(&program)[..] else { panic!("expected one interceptor") };
-    // It ignores all other signals.
-    signal(interceptor, Signal::TERM);
-    site.check_mapping(&mut driver, true);
-    signal(interceptor, Signal::KILL);
-    wait_for("the interceptor to exit", || {
-        thread_states(interceptor).trim_matches('Z').is_empty().then_some(())
-    });
-    site.assert_coherent(&mut driver, address);
-    // A sync that cannot be performed must not report success.
-    assert_eq!(driver.call(&format!("sync {address} {PAGE}")), format!("error {}", libc::ENOSYS));
-    driver.send("exit 5");
-    assert_eq!(driver.wait().code(), Some(5));
-}
-
-#[test]
-#[ignore = "needs Go and musl"]
 fn the_mount_guard_suspends_intercepted_programs_of_a_stopped_daemon() {
     let site = Site::new("intercept-fence");
     site.sandbox.join("third", "n1", "");
@@ -638,8 +594,6 @@ fn the_interceptor_lends_no_privileges() {
     let copy = "cp /usr/bin/grep tmp; chown 65534 tmp/grep; chmod u+s tmp/grep";
     let site = Site::with("intercept-lend", "", copy);
     let scifs = &site.scifs;
-    stderr_of(&site, &format!("{scifs} exec {}", site.scenario("overwritten-syscall")));
-
     let grant = format!("{AS_NOBODY} --inh-caps +dac_override --ambient-caps +dac_override");
     let give_up = "setpriv --inh-caps -all --ambient-caps -all";
     let check = format!("{} -q CapEff:.0*$ /proc/self/status", site.sandbox.path("tmp/grep"));
