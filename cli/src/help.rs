@@ -197,7 +197,8 @@ SCIFS_JVM_TASKS    spread or remote makes scifs java run even short tasks in oth
 SCIFS_SPREAD_LIBRARY
                    overrides the path of the library of scifs spread (libscifs_spread_preload.so)
 SCIFS_SPREAD_PROCESS
-                   overrides the path of the program that runs its ranks (scifs-spread-rank)
+                   overrides the path of the program that runs its ranks (scifs-spread-rank),
+                   and Go, static and musl programs under scifs exec
 SCIFS_OWN_OPENMP   1 makes a program under scifs spread use its own OpenMP runtime
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";

@@ -226,17 +226,6 @@ pub enum Why {
          it as root, or share its network namespace"
     )]
     Namespace(Errno),
-    #[error(
-        "the daemon lacks CAP_SYS_PTRACE, which it needs to track the forks of a static or musl program; run \
-         it as root, or link the program dynamically against glibc"
-    )]
-    StaticForks,
-    #[error(
-        "scifs exec cannot trace this thread ({0}); attach debuggers after the program has mapped its files"
-    )]
-    Traced(Errno),
-    #[error("the program has restricted itself with {0}; turn its sandbox off")]
-    Sandboxed(&'static str),
     #[error("the mapping was requested with {0}")]
     Asked(&'static str),
     #[error("this process shares its parent's address space (vfork)")]

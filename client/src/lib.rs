@@ -7,7 +7,7 @@
 //! - Rust applications use [`Segment`].
 //! - C applications use `scifs.h`, which the `scifs-c` package implements on top of [`raw`].
 //! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
-//!   Its interceptor uses [`remote`] for the programs that [`program`] finds to bypass that library.
+//!   The programs that [`program`] finds to bypass that library reach it through a [`runtime`].
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`messages`] tells other processes about changes, and finds the nodes that hold data.
@@ -43,7 +43,7 @@ pub use api::checkpoint::{JOB_VARIABLE, checkpoint};
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount, node_of};
 pub use api::segment::{Access, Guard, Segment};
-pub use api::{attach, gateway, messages, program, ranges, raw, remote, threads, watch};
+pub use api::{attach, gateway, messages, program, ranges, raw, runtime, threads, watch};
 pub use error::{Error, Why, advice};
 pub use mapping::inherit::recreates_mappings;
 pub use primitives::Woken;

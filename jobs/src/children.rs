@@ -8,7 +8,6 @@ use procfs::FromRead;
 use procfs::process::Stat;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group, waitpid};
-use scifs_command::INTERCEPTOR_NAME;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,29 +34,19 @@ pub(crate) fn list(spared: &[u32]) -> Vec<Pid> {
 
 /// Lists the descendants of this process that can be stopped next, except those of `spared`.
 ///
-/// A process cannot stop while it waits for another in certain calls, so that one must run until it has. The
-/// parent of a vfork waits for its child, and a program under `scifs exec` for its interceptor.
+/// The parent of a vfork cannot stop while it waits for its child, so the child must run until the parent has.
 fn next_to_stop(spared: &[u32], stopped: &[Pid]) -> Vec<Pid> {
     let mut families = families(spared);
     let mut unvisited = families.remove(&std::process::id()).unwrap_or_default();
-    let mut programs = Vec::new();
-    let mut interceptors = Vec::new();
+    let mut next = Vec::new();
     while let Some(pid) = unvisited.pop() {
-        if !stopped.contains(&pid) {
-            if !is_interceptor(pid) {
-                programs.push(pid);
-                continue;
-            }
-            interceptors.push(pid);
+        if stopped.contains(&pid) {
+            unvisited.extend(families.remove(&(pid.as_raw_pid() as u32)).unwrap_or_default());
+        } else {
+            next.push(pid);
         }
-        unvisited.extend(families.remove(&(pid.as_raw_pid() as u32)).unwrap_or_default());
     }
-    if programs.is_empty() { interceptors } else { programs }
-}
-
-fn is_interceptor(pid: Pid) -> bool {
-    let name = fs::read(format!("/proc/{}/comm", pid.as_raw_pid())).unwrap_or_default();
-    name.trim_ascii_end() == INTERCEPTOR_NAME.to_bytes()
+    next
 }
 
 /// Returns whether no thread of a process can run.
@@ -75,8 +64,7 @@ pub(crate) struct Paused(Vec<Pid>);
 impl Paused {
     /// Returns whether none of the processes can run.
     pub(crate) fn is_halted(&self) -> bool {
-        // Interceptors come first, because one that runs can continue the thread that it traces.
-        self.0.iter().rev().all(|pid| is_halted(*pid))
+        self.0.iter().all(|pid| is_halted(*pid))
     }
 }
 

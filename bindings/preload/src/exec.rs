@@ -1,5 +1,5 @@
-//! Starts Go, static and musl programs through `scifs exec --path`, which gives them an interceptor and then
-//! executes them in the same process.
+//! Starts Go, static and musl programs through `scifs exec --path`, which runs them in its runtime, in the same
+//! process.
 //!
 //! glibc's own calls of execve(2) cannot be interposed, so every entry point is. system(3) and popen(3) start
 //! a shell, which has this library again. The functions may run in a child of vfork(2).
@@ -9,9 +9,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::OnceLock;
 
 use libc::{pid_t, posix_spawn_file_actions_t, posix_spawnattr_t};
-use rustix::fs::{Mode, OFlags};
 use scifs_client::program::{self, ProgramKind};
-use scifs_client::sys::{interceptor, without_cancellation};
+use scifs_client::runtime;
+use scifs_client::sys::without_cancellation;
 
 use crate::interpose::interpose;
 
@@ -28,7 +28,7 @@ unsafe extern "C" {
 /// Returns the path of the `scifs` command that started this process or an ancestor.
 pub(crate) fn command() -> Option<&'static CStr> {
     static COMMAND: OnceLock<Option<CString>> = OnceLock::new();
-    let read = || CString::new(std::env::var_os(interceptor::COMMAND_VARIABLE)?.into_vec()).ok();
+    let read = || CString::new(std::env::var_os(runtime::COMMAND_VARIABLE)?.into_vec()).ok();
     COMMAND.get_or_init(read).as_deref()
 }
 
@@ -41,7 +41,7 @@ enum Program {
 }
 
 impl Program {
-    /// Calls `start` with the path and the arguments of `scifs`, if the program needs an interceptor.
+    /// Calls `start` with the path and the arguments of `scifs`, if the program needs the runtime.
     fn redirect(self, arguments: List, start: impl FnOnce(*const c_char, List) -> c_int) -> Option<c_int> {
         let scifs = command()?;
         let (Self::Path(text) | Self::Name(text)) = self;
@@ -70,7 +70,7 @@ impl Program {
         }
     }
 
-    /// Executes the program through `scifs`. Returns if it needs no interceptor, or if `scifs` is out of reach,
+    /// Executes the program through `scifs`. Returns if it does not need the runtime, or if `scifs` is out of reach,
     /// as after chroot(2).
     fn try_exec(self, arguments: List, environment: List) {
         self.redirect(arguments, |scifs, list| execve::glibc(scifs, list, environment));
@@ -78,27 +78,19 @@ impl Program {
 }
 
 fn needs_redirection(path: &CStr) -> bool {
-    if !ProgramKind::inspect(path).needs_interceptor() || interceptor::is_active() {
+    if !ProgramKind::inspect(path).needs_runtime() {
         return false;
     }
-    // A debugger counts the calls of execve, and would keep the interceptor out anyway.
-    let is_traced = is_traced();
+    // A debugger counts the calls of execve, and would stop at each system call in the runtime.
+    let is_traced = runtime::is_traced();
     if is_traced {
         let warning =
             b"scifs: warning: a Go, static or musl program that a debugger starts maps files on the \
-                        slow path; attach the debugger after the program has mapped them\n";
+                        slow path; attach the debugger after the program has started\n";
         // Standard error may be closed.
         let _ = rustix::io::write(rustix::stdio::stderr(), warning);
     }
     !is_traced
-}
-
-fn is_traced() -> bool {
-    const FIELD: &[u8] = b"\nTracerPid:\t";
-    let mut status = [0; 512];
-    let file = rustix::fs::open(c"/proc/thread-self/status", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
-    let length = file.and_then(|file| rustix::io::read(file, &mut status)).unwrap_or(0);
-    status[..length].windows(FIELD.len() + 1).any(|text| text.starts_with(FIELD) && !text.ends_with(b"0"))
 }
 
 /// # Safety

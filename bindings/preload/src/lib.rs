@@ -3,7 +3,7 @@
 //! - [`mman`] moves shared mappings of SciFS files to the fast path, and records their addresses.
 //! - [`pthread`] makes the mutexes and other objects at those addresses work across nodes.
 //! - [`bounce`] reads files into those addresses through a private buffer, so that nothing is lost.
-//! - [`exec`] gives an interceptor to the children that would bypass this library.
+//! - [`exec`] starts the children that would bypass this library in a runtime that calls it for them.
 //! - [`shm`] moves the names of shm_open(3) and sem_open(3) into a directory on a mount.
 //!
 //! The interposed functions can be called from malloc, the dynamic loader or a signal handler. They must

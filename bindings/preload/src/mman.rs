@@ -15,7 +15,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
 use scifs_client::attach::{self, Forks, Why};
 use scifs_client::ranges::{self, File, Range};
-use scifs_client::sys::{Request, interceptor, relocate, without_cancellation};
+use scifs_client::sys::{Request, relocate, without_cancellation};
 use scifs_client::{lazy, threads};
 
 use crate::interpose::interpose;
@@ -40,8 +40,6 @@ pub(crate) unsafe extern "C" fn mmap(
         // SAFETY: guaranteed by the caller.
         let outcome = fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) });
         let fast_start = outcome.and_then(Result::ok);
-        // An interceptor would only try the same again.
-        let file = interceptor::marked(file);
         let start = match fast_start {
             Some(start) => start,
             // SAFETY: forwards the caller's arguments unchanged.

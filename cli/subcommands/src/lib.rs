@@ -60,9 +60,6 @@ pub enum Command {
     #[command(subcommand)]
     Dev(dev::Command),
     Doctor(doctor::Args),
-    /// Relay signals and the exit status for a set-user-ID program that the interceptor has started
-    #[command(hide = true)]
-    ExecStandIn(exec::StandInArgs),
     /// Run the coordinator of a Java job for the parent process
     #[command(hide = true)]
     JavaCoordinator,
@@ -113,7 +110,6 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::Recover(args) => recover::run(args),
         Command::Dev(command) => dev::run(command),
         Command::Doctor(args) => doctor::run(args),
-        Command::ExecStandIn(args) => exec::stand_in(args),
         Command::RunHelper(args) => scifs_jobs::restart::help(args, &dev::DevClusters),
         Command::HostedNode(args) => scifs_jobs::hosted::run(args, detach),
         Command::HostHelper(args) => scifs_jobs::hosts::helper::run(args, detach),

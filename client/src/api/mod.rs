@@ -11,7 +11,7 @@ mod prefetch;
 pub mod program;
 pub mod ranges;
 pub mod raw;
-pub mod remote;
+pub mod runtime;
 pub(crate) mod segment;
 pub mod threads;
 pub mod watch;

@@ -39,7 +39,7 @@ impl ProgramKind {
     }
 
     /// Returns whether the program maps files without calling the preload library.
-    pub fn needs_interceptor(self) -> bool {
+    pub fn needs_runtime(self) -> bool {
         matches!(self, Self::Static | Self::Go | Self::Musl)
     }
 
@@ -154,11 +154,6 @@ fn is_privileged(path: &CStr, stat: &Stat) -> bool {
     let sets_user = sets_user_id(stat) && stat.st_uid != user.as_raw();
     let sets_group = sets_group_id(stat) && stat.st_gid != rustix::process::getegid().as_raw();
     sets_user || sets_group || (!user.is_root() && has_capabilities(path))
-}
-
-/// Returns whether executing a file can give privileges to some user.
-pub fn grants_privileges(path: &CStr) -> bool {
-    executable(path).is_some_and(|stat| sets_user_id(&stat) || sets_group_id(&stat) || has_capabilities(path))
 }
 
 fn sets_user_id(stat: &Stat) -> bool {

@@ -166,11 +166,6 @@ pub(crate) fn open(device: u64) -> Result<OwnedFd, Errno> {
     open_with(device, OFlags::empty())
 }
 
-/// Works like [`open`], but closing the descriptor performs a release.
-pub(crate) fn open_releasing(device: u64) -> Result<OwnedFd, Errno> {
-    open_with(device, RELEASING.flags)
-}
-
 fn open_with(device: u64, flags: OFlags) -> Result<OwnedFd, Errno> {
     let mut last_error = Errno::NODEV;
     // With bind mounts there are several paths to the same device, and any of them may be inaccessible.

@@ -28,12 +28,13 @@ pub fn recreates_mappings() -> bool {
 }
 
 /// Makes children recreate the session's mappings. This is opt-in, because a child that is created without
-/// the fork handlers loses them.
+/// the fork handlers loses them. The runtime of `scifs exec` sees every fork, and so needs no consent.
 pub(crate) fn enable(session: &mut Session) -> Result<(), Why> {
     if session.has_fork_key() {
         return Ok(());
     }
-    if !sys::allows_user_mode_only() || rustix::fs::stat(MAPS).is_err() {
+    let is_allowed = sys::allows_user_mode_only() || std::env::var_os(sys::TARGET_VARIABLE).is_some();
+    if !is_allowed || rustix::fs::stat(MAPS).is_err() {
         return Err(Why::Forks);
     }
     ENABLED.store(true, Ordering::Relaxed);

@@ -20,32 +20,22 @@ const PREFERRED_START: usize = 0x1e80_0000_0000;
 
 /// A ticket for one mapping.
 #[derive(Debug)]
-pub struct Permit {
+pub(crate) struct Permit {
     pub(crate) attach: Attach,
     /// Keeps the reopened file open, because closing it would revoke the ticket.
-    reopened: Option<Range>,
+    _reopened: Option<Range>,
 }
 
 impl Permit {
     /// Obtains a ticket with the credentials of the calling thread.
-    pub fn request(file: BorrowedFd<'_>, request: &Request) -> Result<Self, Why> {
+    pub(crate) fn request(file: BorrowedFd<'_>, request: &Request) -> Result<Self, Why> {
         if let Some(why) = unsupported_reason(request, file) {
             return Err(why);
         }
         match request_ticket(file) {
             Err(Why::ReadOnly) => Self::reopen(file),
-            result => result.map(|attach| Self { attach, reopened: None }),
+            result => result.map(|attach| Self { attach, _reopened: None }),
         }
-    }
-
-    /// Returns whether the mapping must never become writable.
-    pub fn is_read_only(&self) -> bool {
-        self.reopened.is_some()
-    }
-
-    /// Returns the name of the daemon's socket.
-    pub fn socket(&self) -> &abi::Name {
-        &self.attach.socket
     }
 
     fn reopen(file: BorrowedFd<'_>) -> Result<Self, Why> {
@@ -69,7 +59,7 @@ impl Permit {
             let attach = request_ticket(writable.as_fd())?;
             let page =
                 Range::inaccessible_page(writable.as_fd(), hint).map_err(Why::failed("map the file"))?;
-            Ok(Self { attach, reopened: Some(page) })
+            Ok(Self { attach, _reopened: Some(page) })
         });
         let permit = permit.map_err(Why::failed("start a thread"))??;
         // If a rollback has fenced the original meanwhile, the mapping must not escape through the new one.

@@ -57,11 +57,6 @@ impl Session {
         Self::start(*name, socket, &userfault)
     }
 
-    /// Works like [`Self::open`] with the socket and the userfaultfd of another process.
-    pub(crate) fn adopt(name: &Name, socket: OwnedFd, userfault: &OwnedFd) -> Result<Self, Why> {
-        Self::start(*name, configure(socket).map_err(connect_failed)?, userfault)
-    }
-
     fn start(name: Name, socket: Descriptor, userfault: &OwnedFd) -> Result<Self, Why> {
         let mut session = Self { name, socket: Some(socket), follows_forks: false, fork_key: None };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
@@ -72,7 +67,7 @@ impl Session {
         Ok(session)
     }
 
-    pub(crate) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         self.socket.as_ref().is_some_and(|socket| socket.get().is_ok())
     }
 
@@ -90,7 +85,7 @@ impl Session {
     }
 
     /// Registers a PROT_NONE mapping of a file's memfd with the daemon.
-    pub(crate) fn register(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
+    fn register(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
         let Request { address, length, offset, .. } = *request;
         let map = Map {
             kind: kind::MAP,

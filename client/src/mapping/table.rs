@@ -71,15 +71,6 @@ impl File {
     pub fn is_writable(&self) -> bool {
         self.write_secret != 0
     }
-
-    pub fn is_lazy(&self) -> bool {
-        self.is_lazy
-    }
-
-    /// Returns the device number of the mount.
-    pub fn device(&self) -> u64 {
-        self.device
-    }
 }
 
 /// A mapping of part of a file.

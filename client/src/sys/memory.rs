@@ -37,7 +37,6 @@ pub unsafe fn map(request: &Request, file: BorrowedFd<'_>) -> Result<usize, Errn
 unsafe fn map_any(request: &Request, file: i32) -> Result<usize, Errno> {
     let Request { address, length, protection, flags, offset } = *request;
     let offset = libc::c_long::try_from(offset).map_err(|_| Errno::OVERFLOW)?;
-    let file = super::interceptor::marked(file);
     // SAFETY: only MAP_FIXED can affect existing memory, and the caller guarantees that range is unused.
     let at = unsafe { libc::syscall(libc::SYS_mmap, address, length, protection, flags, file, offset) };
     nix::errno::Errno::result(at).map(|at| at as usize).map_err(super::from_nix)

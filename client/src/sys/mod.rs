@@ -5,7 +5,6 @@ mod descriptor;
 mod exit;
 mod fork;
 mod helper;
-pub mod interceptor;
 pub(crate) mod ioctl;
 mod lock;
 mod memory;
@@ -29,6 +28,9 @@ pub use record_lock::{Kind, set_lock};
 pub(crate) use signals::without_signals;
 pub(crate) use userfault::userfault;
 pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only, allows_user_mode_only};
+
+/// The environment variable that only the [runtime](crate::runtime) of `scifs exec` has.
+pub(crate) const TARGET_VARIABLE: &str = "SCIFS_RUNTIME_TARGET";
 
 fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {
     match errno {

@@ -6,7 +6,6 @@ pub mod nodes;
 mod process;
 pub mod text;
 
-use std::ffi::CStr;
 use std::io::{self, Write};
 
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -16,9 +15,6 @@ use serde::Serialize;
 
 pub use error::{CliError, CommandError};
 pub use process::Process;
-
-/// The process name of the helpers of `scifs exec`, by which `scifs run` recognizes them.
-pub const INTERCEPTOR_NAME: &CStr = c"scifs-intercept";
 
 /// Prints command output. Ignores a broken pipe (as with `| head`) and exits on any other error.
 pub fn print(text: &str) {

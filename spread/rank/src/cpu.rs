@@ -4,6 +4,9 @@
 //! with rt_sigreturn(2), and leaves it through a signal handler that does not return. Its GS base always
 //! points to its [`Core`], because the handler cannot use thread-local variables.
 //!
+//! Under `scifs exec`, the program's code can be at any address. A selector in the core then turns the dispatch on
+//! for as long as the thread is in the program.
+//!
 //! A thread keeps the program's signal mask outside the program too, so the kernel chooses and interrupts the
 //! threads that it would without SciFS. The handler only stashes such a signal, and blocks further ones.
 
@@ -26,6 +29,7 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 use crate::memory::{Miss, Period};
 use crate::report::{self, OrFail};
 use crate::robust::RobustList;
+use crate::role::Role;
 use crate::{clocks, memory};
 
 /// The signal that makes a thread leave the program, so that it can be moved or paused. Each libc reserves it
@@ -59,7 +63,9 @@ pub(crate) const ALWAYS_CAUGHT: u64 = NEVER_BLOCKED | FAULTS | bit(libc::SIGABRT
 const OWN_CODE_START: usize = HOME_GATE + PAGE_BYTES;
 pub(crate) const SS_AUTODISARM: i32 = 1 << 31;
 const SA_RESTORER: u64 = 0x0400_0000;
-const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
+pub(crate) const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
+const PR_SYS_DISPATCH_OFF: usize = 0;
+const PR_SYS_DISPATCH_ON: usize = 1;
 const SYS_USER_DISPATCH: i32 = 2;
 const AUDIT_ARCH_X86_64: u64 = 0xc000_003e;
 /// No table describes a call with this bit in its number.
@@ -113,6 +119,17 @@ pub(crate) struct UserContext {
     pub(crate) floats: usize,
     pub(crate) reserved: [usize; 8],
     pub(crate) mask: u64,
+}
+
+impl UserContext {
+    /// Returns whether a signal has interrupted the program's own instructions.
+    fn is_in_program(&self) -> bool {
+        match Role::current() {
+            Role::Rank => self.registers.rip < OWN_CODE_START,
+            // The call that enters the program also arms the signal stack, and the next handler disarms it.
+            Role::Exec => self.stack.bytes != 0,
+        }
+    }
 }
 
 /// The kernel's `struct sigaction`.
@@ -261,6 +278,24 @@ impl Context {
         Call { number: (rax as i32).into(), arguments: [rdi, rsi, rdx, r10, r8, r9] }
     }
 
+    /// Performs arch_prctl(2) if it concerns the base of a segment. That of GS belongs to this process.
+    pub(crate) fn arch_prctl(&mut self, call: Call) -> Option<Result<usize>> {
+        const ARCH_SET_GS: i32 = 0x1001;
+        const ARCH_SET_FS: i32 = 0x1002;
+        const ARCH_GET_FS: i32 = 0x1003;
+        const ARCH_GET_GS: i32 = 0x1004;
+        let [operation, address, ..] = call.arguments;
+        match operation as i32 {
+            ARCH_SET_FS => {
+                self.thread_pointer = address;
+                Some(Ok(0))
+            }
+            ARCH_GET_FS => Some(memory::write(address, &self.thread_pointer).map(|()| 0)),
+            ARCH_SET_GS | ARCH_GET_GS => Some(Err(Errno::INVAL)),
+            _ => None,
+        }
+    }
+
     pub(crate) fn finish_call(&mut self, result: Result<usize>) {
         match result {
             Ok(value) => self.registers.rax = value,
@@ -301,6 +336,8 @@ pub(crate) struct Core {
     /// The kernel's mask is not that of the program, but blocks all that it can.
     is_blocked: AtomicBool,
     has_ticked: AtomicBool,
+    /// The selector of syscall user dispatch, which is set while the thread is in the program.
+    is_dispatching: AtomicBool,
     /// Twice the nanoseconds in which the thread has been idle. While it is, this has its lowest bit set and
     /// is relative to the monotonic clock.
     idle: AtomicI64,
@@ -319,6 +356,7 @@ global_asm!(
     "scifs_enter:",
     "push rbx; push rbp; push r12; push r13; push r14; push r15",
     "mov gs:[{stack}], rsp",
+    "mov byte ptr gs:[{is_dispatching}], 1",
     "wrfsbase rsi",
     "mov rsp, rdi",
     // A signal that arrives between a check and the end of its call sends the thread to the label `abandon`.
@@ -333,6 +371,7 @@ global_asm!(
     "rdfsbase rax; mov gs:[{program_thread_pointer}], rax",
     "mov rax, gs:[{thread_pointer}]; wrfsbase rax",
     "mov qword ptr gs:[{stack}], 0",
+    "mov byte ptr gs:[{is_dispatching}], 0",
     "pop r15; pop r14; pop r13; pop r12; pop rbp; pop rbx",
     "mov rax, rdi; mov rdx, rsi; ret",
     "scifs_return:",
@@ -352,6 +391,7 @@ global_asm!(
     stack = const offset_of!(Core, stack),
     thread_pointer = const offset_of!(Core, thread_pointer),
     program_thread_pointer = const offset_of!(Core, program_thread_pointer),
+    is_dispatching = const offset_of!(Core, is_dispatching),
     pending = const PENDING_OFFSET,
     sigreturn = const libc::SYS_rt_sigreturn,
     restart = const RESTART.raw_os_error(),
@@ -431,8 +471,9 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
         core.is_blocked.store(true, Relaxed);
         saved.mask = !NEVER_BLOCKED;
     }
+    let is_in_program = saved.is_in_program();
     let rip = &mut saved.registers.rip;
-    if *rip < OWN_CODE_START {
+    if is_in_program {
         core.is_blocked.store(true, Relaxed);
         // SAFETY: the thread is within `scifs_enter`.
         unsafe { scifs_leave(std::ptr::null(), saved) }
@@ -447,7 +488,7 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
 fn on_tick(core: Option<&Core>, signal: &Signal, saved: &UserContext) {
     let Some(core) = core else { return };
     core.has_ticked.store(true, Relaxed);
-    if saved.registers.rip < OWN_CODE_START {
+    if saved.is_in_program() {
         core.is_blocked.store(true, Relaxed);
         // SAFETY: the thread is within `scifs_enter`.
         unsafe { scifs_leave(signal, saved) }
@@ -713,14 +754,30 @@ pub(crate) fn catch(signal: i32, flags: u64) -> Result<()> {
     swap_action(signal, Some(&action)).map(drop)
 }
 
+/// Why this process cannot run a program.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unfit {
+    #[error("the processor lacks FSGSBASE or XSAVE; give a virtual machine the CPU model of its host")]
+    Processor,
+    #[error("syscall user dispatch is not available ({0}); it needs Linux 5.11, and cannot be nested")]
+    Dispatch(Errno),
+}
+
+pub(crate) fn check_machine() -> std::result::Result<(), Unfit> {
+    if auxiliary_value(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 || !is_x86_feature_detected!("xsave") {
+        return Err(Unfit::Processor);
+    }
+    stop_dispatch().map_err(Unfit::Dispatch)
+}
+
+pub(crate) fn stop_dispatch() -> Result<()> {
+    Call::new(libc::SYS_prctl, &[PR_SET_SYSCALL_USER_DISPATCH, PR_SYS_DISPATCH_OFF]).make().map(drop)
+}
+
 /// Prepares the process for running the program, and returns the signal mask that it had.
 pub(crate) fn take_over(rank: usize) -> u64 {
     const SYSCALL_AND_RETURN: [u8; 3] = [0x0f, 0x05, 0xc3];
-    if auxiliary_value(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 || !is_x86_feature_detected!("xsave") {
-        report::fail(
-            "the processor lacks FSGSBASE or XSAVE; give a virtual machine the CPU model of its host",
-        );
-    }
+    check_machine().unwrap_or_else(|error| report::fail(error));
     let mask = set_mask(!NEVER_BLOCKED);
     // libc installs a handler for the kick's signal with its first thread, which must not replace this one.
     spawn_helper(|| ()).join().expect("the thread does nothing");
@@ -732,11 +789,13 @@ pub(crate) fn take_over(rank: usize) -> u64 {
     }
     // The first reading of a clock looks for the kernel's vDSO.
     clocks::now();
-    let mut gate = vec![0; LOCAL_GATE - HOME_GATE];
-    gate.extend(SYSCALL_AND_RETURN);
-    gate.resize(RANK_NUMBER - HOME_GATE, 0);
-    gate.extend(rank.to_ne_bytes());
-    map_code(HOME_GATE, &gate);
+    if Role::current() == Role::Rank {
+        let mut gate = vec![0; LOCAL_GATE - HOME_GATE];
+        gate.extend(SYSCALL_AND_RETURN);
+        gate.resize(RANK_NUMBER - HOME_GATE, 0);
+        gate.extend(rank.to_ne_bytes());
+        map_code(HOME_GATE, &gate);
+    }
     mask
 }
 
@@ -830,6 +889,7 @@ impl Cpu {
             id: 0.into(),
             is_blocked: true.into(),
             has_ticked: false.into(),
+            is_dispatching: false.into(),
             idle: 0.into(),
             stash: [const { UnsafeCell::new(Signal::new(0)) }; _],
         };
@@ -851,9 +911,17 @@ impl Cpu {
         self.core.id.store(thread_id(), Relaxed);
         set_own_core(Arc::as_ptr(&self.core));
         set_mask(!NEVER_BLOCKED);
-        Call::new(libc::SYS_prctl, &[PR_SET_SYSCALL_USER_DISPATCH, 1, LOCAL_GATE, usize::MAX - LOCAL_GATE])
-            .make()
-            .or_fail("intercept system calls, which needs syscall user dispatch (Linux 5.11)");
+        let exempt = match Role::current() {
+            Role::Rank => LOCAL_GATE..usize::MAX,
+            Role::Exec => scifs_enter as *const () as usize..label(scifs_call_end),
+        };
+        let selector = match Role::current() {
+            Role::Rank => 0,
+            Role::Exec => self.core.is_dispatching.as_ptr() as usize,
+        };
+        let arguments =
+            [PR_SET_SYSCALL_USER_DISPATCH, PR_SYS_DISPATCH_ON, exempt.start, exempt.len(), selector];
+        Call::new(libc::SYS_prctl, &arguments).make().or_fail("intercept system calls");
     }
 
     /// Stops the calling thread whenever it has used so much more CPU time, which includes that of its page
@@ -877,6 +945,23 @@ impl Cpu {
             .or_fail("start a timer");
     }
 
+    /// Returns the frame from which rt_sigreturn(2) enters the program.
+    fn entry(&mut self, context: &Context, mask: u64, stack: SignalStack) -> UserContext {
+        self.floats.0[..context.floats.len()].copy_from_slice(&context.floats);
+        let floats = if context.floats.is_empty() { 0 } else { self.floats.0.as_ptr() as usize };
+        UserContext { stack, registers: context.registers, floats, mask, ..UserContext::default() }
+    }
+
+    /// Enters the program for good, with its system calls going to the kernel. The thread must have blocked
+    /// all signals, and have none in its stash.
+    pub(crate) fn abandon(&mut self, context: &Context, mask: u64, stack: SignalStack) -> ! {
+        let entry = self.entry(context, mask, stack);
+        set_own_core(Arc::as_ptr(&self.core));
+        // SAFETY: no signal can arrive while the frame is the stack, and nothing leads back here.
+        unsafe { scifs_enter(&raw const entry, context.thread_pointer) };
+        unreachable!("no signal is pending")
+    }
+
     /// Runs the program with a signal mask, unless `should_stop` is true.
     pub(crate) fn run(
         &mut self,
@@ -884,17 +969,10 @@ impl Cpu {
         mask: u64,
         should_stop: impl FnOnce() -> bool,
     ) -> Stop {
-        self.floats.0[..context.floats.len()].copy_from_slice(&context.floats);
         let start = self.signal_stack.as_mut_ptr() as usize;
         // A handler disarms the signal stack, so that later signals cannot overwrite its frame.
         let stack = SignalStack { start, bytes: SIGNAL_STACK_BYTES, flags: SS_AUTODISARM, padding: 0 };
-        let entry = UserContext {
-            stack,
-            registers: context.registers,
-            floats: if context.floats.is_empty() { 0 } else { self.floats.0.as_ptr() as usize },
-            mask: mask & !NEVER_BLOCKED,
-            ..UserContext::default()
-        };
+        let entry = self.entry(context, mask & !NEVER_BLOCKED, stack);
         // This becomes the stack pointer for a moment, so there must be room for a signal's frame below it.
         let place = (start + SIGNAL_STACK_BYTES - size_of::<UserContext>()) as *mut UserContext;
         let core = &*self.core;
@@ -944,6 +1022,8 @@ impl Drop for Cpu {
                 let _ = Call::new(libc::SYS_timer_delete, &[timer as usize]).make();
             }
             set_mask(!0);
+            // The kernel would go on reading the selector. Only the program's seccomp filter can refuse this.
+            stop_dispatch().or_fail("end a thread");
             set_own_core(std::ptr::null());
         }
     }

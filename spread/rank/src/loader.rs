@@ -7,7 +7,7 @@ use std::ffi::{CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,18 +17,19 @@ use object::{LittleEndian, Object, ObjectKind, elf};
 use rustix::fs::{Access, AtFlags, CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use scifs_client::program::ProgramKind;
+use scifs_client::runtime;
 use scifs_spread_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
 use zerocopy::IntoBytes;
 
-use crate::cpu::{Call, Context};
+use crate::cpu::{self, Call, Context};
 use crate::elf::{Elf, Segment, protection_of};
 use crate::memory::{self, KERNEL_ADDRESS, WRITABLE};
+use crate::role::Role;
 use crate::space::{Mapping, Space};
-use crate::{procfs, report};
+use crate::{procfs, report, vdso};
 
 /// `/proc/self/exe` leads nowhere once the first thread has exited.
 pub(crate) const OWN_EXECUTABLE: &str = "/proc/thread-self/exe";
-const HIDDEN_PREFIX: &[u8] = b"SCIFS_PROGRAM_";
 /// The kernel's limits on the first line of a script, and on scripts that interpret each other.
 const SCRIPT_LINE_BYTES_MAX: u64 = 256;
 const SCRIPTS_MAX: usize = 5;
@@ -91,6 +92,7 @@ impl Executable {
 /// Where a file has been loaded.
 #[derive(Clone, Copy, Debug)]
 struct Image {
+    start: usize,
     /// The distance from the addresses for which it was linked.
     bias: usize,
     entry: usize,
@@ -98,18 +100,23 @@ struct Image {
     segments: usize,
 }
 
-/// Renames an entry of the environment if it would affect how this executable is loaded.
-pub(crate) fn hide_from_own_loader(entry: Vec<u8>) -> Vec<u8> {
-    if entry.starts_with(b"LD_") { [HIDDEN_PREFIX, &entry].concat() } else { entry }
+/// A program that has been loaded as the kernel would load it.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub(crate) context: Context,
+    /// The path and the bias of the executable, and of its interpreter.
+    pub(crate) modules: Vec<(PathBuf, usize)>,
 }
 
-fn reveal(entry: OsString) -> OsString {
-    entry
-        .as_bytes()
-        .strip_prefix(HIDDEN_PREFIX)
-        .map(|original| OsStr::from_bytes(original).into())
-        .unwrap_or(entry)
+/// What a program finds on its stack, apart from what its files determine.
+struct Surroundings<'a> {
+    arguments: &'a [OsString],
+    environment: Vec<Vec<u8>>,
+    vdso: usize,
 }
+
+/// Performs mmap(2) for the program.
+type Mapper<'a> = &'a mut dyn FnMut(Mapping) -> Result<usize>;
 
 impl Program {
     /// Finds the executable that runs a file, which has been opened under a name.
@@ -176,8 +183,11 @@ impl Program {
         if self.executable.parse().kind() == ObjectKind::Executable {
             memory::shared().set_fixed(self.executable.addresses());
         }
-        let stack_segment = self.executable.segments(elf::PT_GNU_STACK).next();
-        let stack = Stack(space.allocate_stack(WRITABLE | stack_segment.map_or(0, protection_of))?);
+        let stack = Stack(space.allocate_stack(self.stack_protection())?);
+        let mut environment = runtime::own_environment();
+        environment.retain(|entry| runtime::value_of(entry, SETTINGS_VARIABLE).is_none());
+        let environment = environment.into_iter().map(runtime::reveal).collect();
+        let surroundings = Surroundings { arguments: &self.arguments, environment, vdso: vdso::ADDRESS };
         if let Some(interpreter) = &self.interpreter
             && self.can_preload
         {
@@ -191,34 +201,65 @@ impl Program {
             ];
             let arguments: Vec<_> =
                 command.iter().map(OsString::from).chain(self.arguments[1..].iter().cloned()).collect();
-            return self.start(stack, &arguments, load_image(interpreter, &interpreter.path, space)?, None);
+            let interpreter = load_module(interpreter, &interpreter.path, space)?;
+            return self.start(
+                stack,
+                Surroundings { arguments: &arguments, ..surroundings },
+                interpreter,
+                None,
+            );
         }
         space.omit_library(&self.executable.path);
-        let executable = load_image(&self.executable, &self.link(), space)?;
+        let executable = load_module(&self.executable, &self.link(), space)?;
         let interpreter =
-            self.interpreter.as_ref().map(|elf| load_image(elf, &elf.path, space)).transpose()?;
-        self.start(stack, &self.arguments, executable, interpreter)
+            self.interpreter.as_ref().map(|elf| load_module(elf, &elf.path, space)).transpose()?;
+        self.start(stack, surroundings, executable, interpreter)
+    }
+
+    /// Loads the program for `scifs exec`, at addresses that the kernel chooses. Its stack is the part of this
+    /// process's first stack below `stack_end`.
+    pub(crate) fn load_anywhere(&self, stack_end: usize) -> Result<Loaded> {
+        let map = &mut |mapping: Mapping| mapping.call().make();
+        let executable = load_image(&self.executable, &self.link(), map)?;
+        let interpreter = self.interpreter.as_ref().map(|elf| load_image(elf, &elf.path, map)).transpose()?;
+        let surroundings = Surroundings {
+            arguments: &self.arguments,
+            environment: runtime::program_environment(),
+            vdso: cpu::auxiliary_value(libc::AT_SYSINFO_EHDR) as usize,
+        };
+        let context = self.start(Stack(stack_end), surroundings, executable, interpreter)?;
+        if self.stack_protection() & libc::PROT_EXEC != 0 {
+            let protection = (self.stack_protection() | libc::PROT_GROWSDOWN) as usize;
+            Call::new(libc::SYS_mprotect, &[stack_end - PAGE_BYTES, PAGE_BYTES, protection]).make()?;
+        }
+        let mut modules = vec![(self.path.clone(), executable.bias)];
+        modules.extend(
+            self.interpreter.iter().zip(interpreter).map(|(elf, image)| (elf.path.clone(), image.bias)),
+        );
+        Ok(Loaded { context, modules })
+    }
+
+    fn stack_protection(&self) -> i32 {
+        WRITABLE | self.executable.segments(elf::PT_GNU_STACK).next().map_or(0, protection_of)
     }
 
     /// Fills the stack as the ABI describes.
     fn start(
         &self,
         mut stack: Stack,
-        arguments: &[OsString],
+        surroundings: Surroundings<'_>,
         executable: Image,
         interpreter: Option<Image>,
     ) -> Result<Context> {
+        let Surroundings { arguments, environment, vdso } = surroundings;
         let name = stack.push_texts(&[self.name.clone().into()])?[0];
-        let environment: Vec<_> = std::env::vars_os()
-            .filter(|(name, _)| name != SETTINGS_VARIABLE)
-            .map(|(name, value)| reveal([name, value].join("=".as_ref())))
-            .collect();
-        let environment = stack.push_texts(&environment)?;
+        let environment =
+            stack.push_texts(&Vec::from_iter(environment.into_iter().map(OsString::from_vec)))?;
         let mut words = [vec![arguments.len()], stack.push_texts(arguments)?, environment].concat();
 
         let mut random = [0; 16];
         rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
-        words.extend(procfs::inherited_entries());
+        words.extend(procfs::inherited_entries(vdso));
         for (key, value) in [
             (libc::AT_PHDR, executable.segment_table),
             (libc::AT_PHENT, size_of::<Segment>()),
@@ -276,19 +317,26 @@ fn open_loadable(path: &Path) -> Option<Elf> {
     is_loadable.then_some(elf)
 }
 
-fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
+fn load_module(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
+    let image = load_image(elf, path, &mut |mapping| space.map(mapping))?;
+    space.add_module(elf, image.start);
+    Ok(image)
+}
+
+fn load_image(elf: &Elf, path: &Path, map: Mapper<'_>) -> Result<Image> {
     let linked = elf.addresses();
     let start = if elf.parse().kind() == ObjectKind::Executable {
-        space.map(Mapping::anonymous(linked.len(), libc::PROT_NONE).at(linked.start))?
+        map(Mapping::anonymous(linked.len(), libc::PROT_NONE).at(linked.start))?
     } else {
         let alignments = elf.segments(elf::PT_LOAD).map(|segment| segment.p_align(LittleEndian) as usize);
         let alignment = alignments.filter(|bytes| bytes.is_power_of_two()).fold(PAGE_BYTES, usize::max);
         let room = Mapping::anonymous(linked.len() + alignment - PAGE_BYTES, libc::PROT_NONE);
-        space.map(room)?.next_multiple_of(alignment)
+        map(room)?.next_multiple_of(alignment)
     };
     let bias = start.wrapping_sub(linked.start);
     let header = elf.parse().elf_header();
     let mut image = Image {
+        start,
         bias,
         entry: bias.wrapping_add(header.e_entry(LittleEndian) as usize),
         segment_table: 0,
@@ -297,23 +345,22 @@ fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
     let file = File::open(path).map_err(|_| Errno::ACCESS)?;
     for segment in elf.segments(elf::PT_LOAD) {
         let address = bias.wrapping_add(segment.p_vaddr(LittleEndian) as usize);
-        load_segment(segment, address, &file, space)?;
+        load_segment(segment, address, &file, map)?;
         let table_offset = header.e_phoff(LittleEndian).wrapping_sub(segment.p_offset(LittleEndian));
         if table_offset < segment.p_filesz(LittleEndian) {
             image.segment_table = address + table_offset as usize;
         }
     }
-    space.add_module(elf, start);
     Ok(image)
 }
 
-fn load_segment(segment: &Segment, address: usize, file: &File, space: &mut Space) -> Result<()> {
+fn load_segment(segment: &Segment, address: usize, file: &File, map: Mapper<'_>) -> Result<()> {
     let protection = protection_of(segment);
     let data_end = address + segment.p_filesz(LittleEndian) as usize;
     let end = address + segment.p_memsz(LittleEndian) as usize;
     let mut next = address - address % PAGE_BYTES;
     if data_end > address {
-        space.map(Mapping {
+        map(Mapping {
             address: next,
             bytes: data_end - next,
             protection,
@@ -328,7 +375,7 @@ fn load_segment(segment: &Segment, address: usize, file: &File, space: &mut Spac
         }
     }
     if end > next {
-        space.map(Mapping::anonymous(end - next, protection).at(next))?;
+        map(Mapping::anonymous(end - next, protection).at(next))?;
     }
     Ok(())
 }
@@ -352,6 +399,10 @@ struct Stack(usize);
 impl Stack {
     fn push(&mut self, bytes: &[u8]) -> Result<usize> {
         self.0 -= bytes.len();
+        if Role::current() == Role::Exec {
+            // No handler catches a fault yet. The kernel grows the stack for this store, or fails with EFAULT.
+            Call::new(libc::SYS_time, &[self.0 - size_of::<libc::time_t>()]).make()?;
+        }
         memory::write(self.0, bytes).map(|()| self.0)
     }
 

@@ -2,15 +2,16 @@
 //!
 //! Rank 0 loads the program, and stands between its threads and the kernel. The other
 //! ranks only execute instructions. This executable has its own libc and its own memory, of which the program
-//! knows nothing.
+//! knows nothing. It is also the runtime in which `scifs exec` runs programs that bypass glibc.
 //!
 //! | Layer | Modules |
 //! |---|---|
+//! | `scifs exec` | `exec` |
 //! | Rank 0 | `thread`, `process`, `moves`, `job`, `curfew`, `placement`, `profile`, `peer`, `peers`, `meetings`, `signals` |
 //! | Other ranks | `listener`, `broker`, `remote` |
 //! | Between ranks | `wire`, `link`, `futex`, `processors`, `foresight` |
 //! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `robust`, `cpus`, `vdso` |
-//! | Any rank | `runners`, `samples`, `cpu`, `clocks`, `memory`, `report` |
+//! | Any rank | `runners`, `samples`, `cpu`, `clocks`, `memory`, `report`, `role` |
 
 // Rust's own start-up code would change the signal actions and descriptors that the program inherits.
 #![cfg_attr(not(test), no_main)]
@@ -22,6 +23,7 @@ mod cpu;
 mod cpus;
 mod curfew;
 mod elf;
+mod exec;
 mod foresight;
 mod futex;
 mod job;
@@ -41,6 +43,7 @@ mod profile;
 mod remote;
 mod report;
 mod robust;
+mod role;
 mod runners;
 mod samples;
 mod signals;
@@ -77,6 +80,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg_attr(not(test), unsafe(export_name = "main"))]
 #[cfg_attr(test, allow(dead_code))]
 extern "C" fn start() -> i32 {
+    if let Some(target) = scifs_client::runtime::Target::inherited() {
+        exec::run(target);
+    }
     let text = std::env::var(SETTINGS_VARIABLE).unwrap_or_default();
     let Ok(settings) = serde_json::from_str::<Settings>(&text) else {
         eprintln!("this program is a part of SciFS; see `scifs spread --help`");

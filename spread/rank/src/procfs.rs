@@ -203,15 +203,15 @@ pub(crate) fn nanos_without_cpu() -> i64 {
 }
 
 /// Returns each key followed by its value.
-pub(crate) fn inherited_entries() -> impl Iterator<Item = usize> {
+pub(crate) fn inherited_entries(vdso: usize) -> impl Iterator<Item = usize> {
     let inherited =
         INHERITED_KEYS.into_iter().flat_map(|key| [key as usize, cpu::auxiliary_value(key) as usize]);
-    inherited.chain([libc::AT_SYSINFO_EHDR as usize, vdso::ADDRESS])
+    inherited.chain([libc::AT_SYSINFO_EHDR as usize, vdso])
 }
 
 /// Returns a descriptor of a version of `auxv` without the addresses of this process.
 pub(crate) fn open_auxv() -> io::Result<usize> {
-    open_with(inherited_entries().chain([0, 0]).collect::<Vec<_>>().as_bytes())
+    open_with(inherited_entries(vdso::ADDRESS).chain([0, 0]).collect::<Vec<_>>().as_bytes())
 }
 
 pub(crate) fn open_with(contents: &[u8]) -> io::Result<usize> {

@@ -15,11 +15,11 @@ use rustix::stdio::stderr;
 use scifs_client::sys::duplicate_at_high_number;
 
 use crate::lock;
+use crate::role::Role;
 
 /// A program can cause warnings with many different texts.
 const WARNINGS_MAX: usize = 32;
 const REASON_BYTES_MAX: usize = 1024;
-const PREFIX: &str = "scifs spread: ";
 
 /// The descriptors that the program must not close.
 static OWN_DESCRIPTORS: Mutex<BTreeSet<RawFd>> = Mutex::new(BTreeSet::new());
@@ -198,8 +198,15 @@ pub(crate) fn leave_job(kept: &[RawFd]) {
     LAUNCHER.0.store(NO_PIPE, SeqCst);
 }
 
+fn prefix() -> &'static str {
+    match Role::current() {
+        Role::Rank => "scifs spread: ",
+        Role::Exec => "scifs exec: ",
+    }
+}
+
 pub(crate) fn line(message: &str) -> String {
-    format!("{PREFIX}{message}\n")
+    format!("{}{message}\n", prefix())
 }
 
 pub(crate) fn say(message: &str) {
@@ -218,7 +225,7 @@ pub(crate) fn warn(message: &str) {
 pub(crate) fn fail(reason: impl Display) -> ! {
     // This allocates nothing, because the thread may have crashed inside malloc. A long reason is cut off.
     let mut line = Cursor::new([0; REASON_BYTES_MAX]);
-    let (outlet, prefix) = if has_launcher() { (&LAUNCHER, "") } else { (&CONSOLE, PREFIX) };
+    let (outlet, prefix) = if has_launcher() { (&LAUNCHER, "") } else { (&CONSOLE, prefix()) };
     let _ = writeln!(line, "{prefix}{reason}");
     outlet.write(&String::from_utf8_lossy(&line.get_ref()[..line.position() as usize]));
     die()

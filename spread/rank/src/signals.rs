@@ -9,8 +9,8 @@ use rustix::io::{Errno, Result};
 use zerocopy::{Immutable, IntoBytes};
 
 use crate::cpu::{
-    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, RESTART, SIGNAL_MAX, SS_AUTODISARM, Signal,
-    SignalStack, UserContext, bit,
+    self, ALWAYS_CAUGHT, Action, Call, Context, Cpu, NEVER_BLOCKED, RESTART, SIGNAL_MAX, SS_AUTODISARM,
+    Signal, SignalStack, UserContext, bit,
 };
 use crate::{lock, memory};
 
@@ -90,6 +90,10 @@ impl Signals {
 
     pub(crate) fn for_new_process(&self) -> Self {
         Self { stack: self.stack, ..Self::new(lock(&self.actions).clone(), self.mask) }
+    }
+
+    pub(crate) fn is_only_thread(&self) -> bool {
+        Arc::strong_count(&self.actions) == 1
     }
 
     /// Performs a system call if it concerns this state. `pass_on` gives it to the kernel.
@@ -310,6 +314,16 @@ impl Signals {
             lock(&self.actions).set(signal.number, Action { handler: libc::SIG_DFL, ..action })?;
         }
         Ok(())
+    }
+
+    /// Gives all of this state to the kernel, and lets it run the program. See [`Cpu::abandon`].
+    pub(crate) fn abandon(&self, cpu: &mut Cpu, context: &Context) -> ! {
+        for (signal, action) in (0..).zip(&lock(&self.actions).0) {
+            // The kernel refuses only the signals that have no action.
+            let _ = cpu::swap_action(signal, Some(action));
+        }
+        let flags = if self.stack.bytes == 0 { libc::SS_DISABLE } else { self.stack.flags };
+        cpu.abandon(context, self.mask, SignalStack { flags, ..self.stack })
     }
 
     /// Returns from a handler, and returns the value of `rax` that it has interrupted.

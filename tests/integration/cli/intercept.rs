@@ -20,9 +20,6 @@ const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/delegate
 const PAGE: u64 = 4096;
 const FILE_BYTES: u64 = 16 * PAGE;
 const EACCES: &str = "error 13";
-/// Pretends that Yama has the setting that follows. The kernel enforces nothing.
-const YAMA: &str = "mount -t tmpfs none /proc/sys/kernel; mkdir /proc/sys/kernel/yama; \
-                    >/proc/sys/kernel/yama/ptrace_scope echo";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Language {
@@ -170,16 +167,6 @@ fn is_on_fast_path(driver: &mut Driver, address: u64) -> bool {
     let maps = fs::read_to_string(format!("/proc/{}/maps", driver.number("pid"))).unwrap();
     let line = maps.lines().find(|line| line.starts_with(&format!("{address:x}-")));
     line.expect("a mapping at that address").contains("/memfd:scifs-")
-}
-
-/// Returns the interceptors whose command line names a program.
-fn interceptors(program: &str) -> Vec<u32> {
-    let names = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
-    let read = |pid: &u32, name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
-    names
-        .filter_map(|name| name.to_str()?.parse().ok())
-        .filter(|pid| read(pid, "comm") == "scifs-intercept\n" && read(pid, "cmdline").contains(program))
-        .collect()
 }
 
 fn adler32(bytes: &[u8]) -> u64 {
@@ -373,28 +360,54 @@ fn a_program_without_a_privilege_runs_and_warns_once_with_the_fix() {
 
 #[test]
 #[ignore = "needs Go and musl"]
-fn set_user_id_children_keep_their_privileges() {
-    for preparation in [String::new(), format!("{YAMA} 1")] {
-        let copies = "cp /usr/bin/id /bin/dash tmp; chmod u+s tmp/id tmp/dash";
-        let site = Site::with("intercept-setuid", "", &format!("{copies}; {preparation}"));
-        let [id, shell] = ["tmp/id", "tmp/dash"].map(|name| site.sandbox.path(name));
-        for language in [Language::Go, Language::Static] {
-            let mut driver = site.start(&site.program(language));
-            let address = site.check_mapping(&mut driver, true);
-            driver.number(&format!("run {id} -u"));
-            assert_eq!([driver.recv(), driver.recv()], ["0", "0"], "the user and the status");
-            driver.number(&format!("run {shell} -p"));
-            assert_eq!(driver.call("id -u"), "0");
-            assert_eq!(driver.number("exit 7"), 7 << 8);
-            driver.number(&format!("run {shell} -p"));
-            assert_eq!(driver.number("kill -TERM $$"), libc::SIGTERM as u64);
-            site.assert_coherent(&mut driver, address);
+fn a_program_that_the_runtime_cannot_run_uses_plain_mappings_and_says_why() {
+    let site = Site::new("intercept-plain");
+    let scifs = &site.scifs;
+    let program = site.program(Language::Static);
+    let private = site.sandbox.path("private");
+    run(&mut command(&format!("install -m 700 {} {private}", site.sandbox.path("scifs-spread-rank"))))
+        .unwrap();
+    for (prefix, reason) in [
+        ("env SCIFS_SPREAD_PROCESS=/nowhere".into(), "scifs-spread-rank is missing"),
+        (format!("env SCIFS_SPREAD_PROCESS={private}"), "cannot be started: Permission denied"),
+    ] {
+        let mut driver = site.drive(site.as_user(&format!("{prefix} {scifs} exec {program}")));
+        site.check_mapping(&mut driver, false);
+        site.assert_one_warning(reason);
+    }
 
-            // A process that has given up gaining privileges does not get them back from the interceptor.
-            driver.number(&format!("run /usr/bin/setpriv --no-new-privs {id} -u"));
-            assert_eq!([driver.recv(), driver.recv()], ["65534", "0"]);
-            site.assert_one_warning("without its privileges");
-        }
+    for (scenario, reason) in [
+        ("without-proc", "/proc is not mounted"),
+        ("small-stack", "ulimit -s"),
+        ("traced-child", "debugger"),
+        ("new-namespace", "clone with the flags"),
+    ] {
+        let warning = stderr_of(&site, &format!("unshare --mount {scifs} exec {}", site.scenario(scenario)));
+        assert!(warning.contains("slow path") && warning.contains(reason), "{warning}");
+    }
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn set_user_id_children_keep_their_privileges() {
+    let site = Site::with("intercept-setuid", "", "cp /usr/bin/id /bin/dash tmp; chmod u+s tmp/id tmp/dash");
+    let [id, shell] = ["tmp/id", "tmp/dash"].map(|name| site.sandbox.path(name));
+    for language in [Language::Go, Language::Static] {
+        let mut driver = site.start(&site.program(language));
+        let address = site.check_mapping(&mut driver, true);
+        driver.number(&format!("run {id} -u"));
+        assert_eq!([driver.recv(), driver.recv()], ["0", "0"], "the user and the status");
+        driver.number(&format!("run {shell} -p"));
+        assert_eq!(driver.call("id -u"), "0");
+        assert_eq!(driver.number("exit 7"), 7 << 8);
+        driver.number(&format!("run {shell} -p"));
+        assert_eq!(driver.number("kill -TERM $$"), libc::SIGTERM as u64);
+        site.assert_coherent(&mut driver, address);
+
+        // A process that has given up gaining privileges does not get them back.
+        driver.number(&format!("run /usr/bin/setpriv --no-new-privs {id} -u"));
+        assert_eq!([driver.recv(), driver.recv()], ["65534", "0"]);
+        assert_eq!(site.warnings(), [""; 0]);
     }
 }
 
@@ -407,18 +420,19 @@ fn debuggers_can_attach_and_can_start_programs() {
     let address = site.check_mapping(&mut driver, true);
     let mut gdb = site.as_root(&format!("gdb -q -nx -batch -p {} -ex backtrace", driver.pid()));
     let backtrace = run_within(&mut gdb, Duration::from_secs(120)).unwrap();
-    assert!(backtrace.contains("in main ()"), "{backtrace}");
+    // The runtime has a function `main` too.
+    let (_, callers) = backtrace.split_once("fgets ()").expect(&backtrace);
+    assert!(callers.contains("in main ()"), "{backtrace}");
     site.check_mapping(&mut driver, true);
 
-    // While a tracer is attached, old mappings keep their path and new ones fall back.
+    // While a tracer is attached, both old and new mappings have the fast path.
     let mut strace = site.as_root(&format!("strace -qq -o /dev/null -p {}", driver.pid()));
     let mut strace = ChildGuard(strace.spawn().unwrap());
     let status = format!("/proc/{}/status", driver.pid());
     let is_traced = || !fs::read_to_string(&status).unwrap().contains("TracerPid:\t0");
     wait_for("strace to attach", || is_traced().then_some(()));
     site.assert_coherent(&mut driver, address);
-    site.check_mapping(&mut driver, false);
-    site.assert_one_warning("attach debuggers");
+    site.check_mapping(&mut driver, true);
     signal(strace.0.id(), Signal::TERM);
     strace.wait_for_exit();
     site.check_mapping(&mut driver, true);
@@ -443,55 +457,51 @@ fn wait_for_stop(child: Pid) -> i32 {
 #[test]
 #[ignore = "needs Go and musl"]
 fn signals_job_control_and_exit_codes_are_those_of_the_program() {
-    for preparation in [String::new(), format!("{YAMA} 1")] {
-        let site = Site::with("intercept-signals", "", &preparation);
-        let program = site.program(Language::Static);
-        let start = || {
-            let mut command = site.as_user(&format!("env --default-signal {} exec {program}", site.scifs));
-            command.process_group(0);
-            let mut driver = site.drive(command);
-            site.check_mapping(&mut driver, true);
-            let pid = Pid::from_raw(driver.pid().cast_signed()).unwrap();
-            (driver, pid)
-        };
-        let (mut driver, pid) = start();
-        let real_pid = driver.number("pid") as u32;
-        // The program gets a signal for the group twice, and the copy that is forwarded can be late.
-        for send in [kill_process_group, kill_process].repeat(500) {
-            send(pid, Signal::TSTP).unwrap();
-            assert_eq!(wait_for_stop(pid), libc::SIGTSTP);
-            send(pid, Signal::CONT).unwrap();
-            assert_eq!(driver.number("pid") as u32, real_pid);
-            assert!(waitpid(Some(pid), WaitOptions::UNTRACED | WaitOptions::NOHANG).unwrap().is_none());
-        }
+    let site = Site::new("intercept-signals");
+    let program = site.program(Language::Static);
+    let start = || {
+        let mut command = site.as_user(&format!("env --default-signal {} exec {program}", site.scifs));
+        command.process_group(0);
+        let mut driver = site.drive(command);
         site.check_mapping(&mut driver, true);
-        driver.send("exit 42");
-        assert_eq!(driver.wait().code(), Some(42));
+        let pid = Pid::from_raw(driver.pid().cast_signed()).unwrap();
+        (driver, pid)
+    };
+    let (mut driver, pid) = start();
+    let real_pid = driver.number("pid") as u32;
+    assert_eq!(real_pid, driver.pid());
+    for send in [kill_process_group, kill_process].repeat(500) {
+        send(pid, Signal::TSTP).unwrap();
+        assert_eq!(wait_for_stop(pid), libc::SIGTSTP);
+        send(pid, Signal::CONT).unwrap();
+        assert_eq!(driver.number("pid") as u32, real_pid);
+        assert!(waitpid(Some(pid), WaitOptions::UNTRACED | WaitOptions::NOHANG).unwrap().is_none());
+    }
+    site.check_mapping(&mut driver, true);
+    driver.send("exit 42");
+    assert_eq!(driver.wait().code(), Some(42));
 
-        // These signals bypass the process that the caller has started.
-        let (mut driver, pid) = start();
-        let real_pid = driver.number("pid") as u32;
-        signal(real_pid, Signal::STOP);
-        wait_for_stop(pid);
-        for _more_stops_than_a_socket_holds in 0..500 {
-            signal(real_pid, Signal::CONT);
-            assert_eq!(driver.number("pid") as u32, real_pid);
-            signal(real_pid, Signal::STOP);
-            wait_for("the stop", || thread_states(real_pid).trim_matches('T').is_empty().then_some(()));
-        }
+    let (mut driver, pid) = start();
+    let real_pid = driver.number("pid") as u32;
+    signal(real_pid, Signal::STOP);
+    wait_for_stop(pid);
+    for _ in 0..500 {
         signal(real_pid, Signal::CONT);
-        driver.send("exit 43");
-        wait_for("the command to end", || (!is_running(driver.pid())).then_some(()));
-        assert_eq!(driver.wait().code(), Some(43));
+        assert_eq!(driver.number("pid") as u32, real_pid);
+        signal(real_pid, Signal::STOP);
+        wait_for("the stop", || thread_states(real_pid).trim_matches('T').is_empty().then_some(()));
+    }
+    signal(real_pid, Signal::CONT);
+    driver.send("exit 43");
+    wait_for("the command to end", || (!is_running(driver.pid())).then_some(()));
+    assert_eq!(driver.wait().code(), Some(43));
 
-        for fatal in [Signal::INT, Signal::TERM, Signal::KILL] {
-            let (mut driver, _) = start();
-            let real_pid = driver.number("pid") as u32;
-            signal(driver.pid(), fatal);
-            wait_for("the program to end", || (!is_running(real_pid)).then_some(()));
-            assert_eq!(driver.wait().signal(), Some(fatal.as_raw()));
-        }
-        wait_for("the interceptors to exit", || interceptors(&program).is_empty().then_some(()));
+    for fatal in [Signal::INT, Signal::TERM, Signal::KILL] {
+        let (mut driver, _) = start();
+        let real_pid = driver.number("pid") as u32;
+        signal(driver.pid(), fatal);
+        wait_for("the program to end", || (!is_running(real_pid)).then_some(()));
+        assert_eq!(driver.wait().signal(), Some(fatal.as_raw()));
     }
 }
 
@@ -570,8 +580,7 @@ fn locks_and_releases_work_at_the_address_of_a_file_and_in_a_process_that_is_not
     let site = Site::with("intercept-address", "consistency=lazy", "");
     let exec = format!("{AS_NOBODY} {} exec", site.scifs);
     assert_eq!(stderr_of(&site, &format!("{exec} {}", site.scenario("own-address"))), "");
-    let warning = stderr_of(&site, &format!("{exec} {}", site.scenario("not-dumpable")));
-    assert!(warning.contains("PR_SET_DUMPABLE"), "{warning}");
+    assert_eq!(stderr_of(&site, &format!("{exec} {}", site.scenario("not-dumpable"))), "");
 }
 
 #[test]
@@ -590,7 +599,7 @@ fn programs_survive_exec_during_mmap_a_lease_and_being_pid_1() {
 
 #[test]
 #[ignore = "needs Go and musl"]
-fn the_interceptor_lends_no_privileges() {
+fn the_runtime_lends_no_privileges() {
     let copy = "cp /usr/bin/grep tmp; chown 65534 tmp/grep; chmod u+s tmp/grep";
     let site = Site::with("intercept-lend", "", copy);
     let scifs = &site.scifs;
@@ -598,4 +607,38 @@ fn the_interceptor_lends_no_privileges() {
     let give_up = "setpriv --inh-caps -all --ambient-caps -all";
     let check = format!("{} -q CapEff:.0*$ /proc/self/status", site.sandbox.path("tmp/grep"));
     stderr_of(&site, &format!("{grant} {scifs} exec --intercept {give_up} {check}"));
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn a_program_finds_its_executable_stack_heap_signals_and_sandbox_as_without_the_runtime() {
+    let site = Site::new("intercept-native");
+    for name in ["own-executable", "stack-and-heap", "signals", "robust-mutex", "sandbox"] {
+        let scenario = site.scenario(name);
+        assert_eq!(stderr_of(&site, &format!("{AS_NOBODY} {} exec {scenario}", site.scifs)), "", "{name}");
+    }
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn the_runtime_adds_nothing_to_the_environment() {
+    let site = Site::new("intercept-environment");
+    let environment = "LD_BIND_NOW=1 SCIFS_PROGRAM_NAME=a OTHER=b";
+    let printed =
+        assert_success_with_stdout(&mut site.exec(&format!("--intercept env -i {environment} /usr/bin/env")));
+    assert_eq!(Vec::from_iter(printed.lines()).join(" "), environment);
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn a_program_in_the_runtime_may_have_the_preload_library_too() {
+    let site = Site::new("intercept-both");
+    let mut driver = site.start(&format!("--intercept {}", site.program(Language::Python)));
+    site.check_mapping(&mut driver, true);
+    let address = driver.number(&format!("map 0 0 {FILE_BYTES} {}", site.files[0]));
+    assert!(is_on_fast_path(&mut driver, address));
+    driver.number(&format!("run {}", site.program(Language::Musl)));
+    site.check_mapping(&mut driver, true);
+    assert_eq!(driver.number("exit 3"), 3 << 8);
+    assert_eq!(site.warnings(), [""; 0]);
 }

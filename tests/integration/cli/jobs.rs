@@ -562,7 +562,7 @@ fn job_takes_the_ranks_that_with_cluster_was_given() {
 }
 
 #[test]
-fn checkpoint_pauses_processes_that_wait_for_a_child_an_interceptor_or_a_lock() {
+fn checkpoint_pauses_processes_that_wait_for_a_child_a_mapping_or_a_lock() {
     let site = Site::for_scripts("job-helpers", 1);
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/jobs_helper.c");
     let helper = site.sandbox.path("helper");

@@ -363,6 +363,13 @@ fn forked_children_share_mappings_without_fork_events() {
     assert_eq!(driver.call(&format!("fork {remote} 1")), "0 12");
     let message = std::fs::read_to_string(&log).unwrap();
     assert!(message.contains("by the kernel, since the daemon lacks CAP_SYS_PTRACE"), "{message}");
+
+    // The runtime of a static program sees all of its forks, and so needs no consent.
+    let program = compile(&sandbox, Linkage::Static);
+    let mut driver = Driver::start(sandbox.command(&["exec", program.to_str().unwrap()]));
+    let address = driver.mmap_fast(&file);
+    assert_eq!(driver.call(&format!("fork {address} 1")), "0 13");
+    assert_eq!(other.number(&format!("load {addr}")), 13);
 }
 
 #[test]

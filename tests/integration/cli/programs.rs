@@ -75,10 +75,10 @@ pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
     program
 }
 
-/// Copies `scifs` and the preload library to the test directory, where every user can run them. Returns the
+/// Copies `scifs` and what `scifs exec` needs to the test directory, where every user can run them. Returns the
 /// path of `scifs`.
 pub(crate) fn install(sandbox: &Sandbox) -> String {
-    for name in ["scifs", "libscifs_preload.so"] {
+    for name in ["scifs", "libscifs_preload.so", "scifs-spread-rank"] {
         // A descriptor that this process opened for writing could leak into a fork and cause ETXTBSY.
         let copied = Command::new("cp").arg(libraries().join(name)).arg(&sandbox.dir).output();
         assert_success(&copied.unwrap(), "cp");

@@ -60,9 +60,9 @@ fn a_mapping_that_grows_moves_to_an_address_that_does_not_permit_huge_pages() {
 fn a_program_under_scifs_exec_gets_no_huge_page_at_any_address() {
     let cluster = Cluster::new(1);
     let preloaded = Process::start_preloaded(cluster.mountpoint(0));
-    let only_interceptor =
+    let only_runtime =
         [scifs_harness::scifs_program(), "exec", "--intercept", "--", "env", "-u", "LD_PRELOAD"];
-    for process in [preloaded, Process::start_under(&only_interceptor, cluster.mountpoint(0))] {
+    for process in [preloaded, Process::start_under(&only_runtime, cluster.mountpoint(0))] {
         let mut process = with_file(process);
         process.run(&format!("map_anywhere file 0 {PAGES}"));
         process.run("move file 511 512 moved");

@@ -1,7 +1,6 @@
 //! `scifs exec`: executes a command so that its SciFS mappings take the fast path (userfaultfd). Programs that
-//! call glibc get an `LD_PRELOAD` library, and all others an [`interceptor`].
+//! call glibc get an `LD_PRELOAD` library, and all others a [`runtime`] that calls the library for them.
 
-mod interceptor;
 mod library;
 mod process;
 mod shm;
@@ -14,12 +13,11 @@ use std::path::{Path, PathBuf};
 
 use scifs_client::attach::VERBOSE_VARIABLE;
 use scifs_client::program::{self, ProgramKind};
+use scifs_client::runtime::{self, COMMAND_VARIABLE, INTERCEPT_VARIABLE, Launch};
 use scifs_client::sys::USER_MODE_ONLY_VARIABLE;
-use scifs_client::sys::interceptor::{COMMAND_VARIABLE, is_active};
-use scifs_command::{CliError, CommandError};
+use scifs_command::{CliError, CommandError, installed};
 use scifs_control::exit::Exit;
 
-pub(super) use interceptor::stand_in::Args as StandInArgs;
 pub(super) use library::find as find_library;
 
 /// Run a program with its SciFS mappings on the fast path
@@ -56,7 +54,8 @@ pub struct Args {
     /// Intercept the system calls of a program that is dynamically linked against glibc too
     ///
     /// Use this if the program, or one of its children, calls mmap(2) without going through glibc, as the Rust
-    /// crate rustix does. Go, static and musl programs are recognized without it.
+    /// crate rustix does. Each system call then takes a few microseconds longer, as it does in Go, static and musl
+    /// programs, which are recognized without this option.
     #[arg(long)]
     intercept: bool,
     /// For the preload library: execute this file instead of COMMAND, and add nothing to the environment
@@ -83,8 +82,6 @@ pub(crate) enum ExecError {
     NotFound { name: OsString },
     #[error("cannot run {path}: {source}")]
     Run { path: PathBuf, source: io::Error },
-    #[error("lost contact with the program that this process stands in for: {0}")]
-    StandIn(rustix::io::Errno),
     #[error("cannot use {path} for --shm: {source}; pass a directory on a SciFS mount, such as /dsm/shm")]
     Shm { path: PathBuf, source: io::Error },
 }
@@ -92,9 +89,7 @@ pub(crate) enum ExecError {
 impl CommandError for ExecError {
     fn exit(&self) -> Exit {
         match self {
-            Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } | Self::StandIn(_) => {
-                Exit::System
-            }
+            Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } => Exit::System,
             Self::NotFound { .. } | Self::Shm { .. } => Exit::Usage,
         }
     }
@@ -127,11 +122,11 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
         export(args, &command)?;
     }
     // A program that ignores the library still passes it on, and cannot remove it for a child that uses musl.
-    let wants_interceptor = kind.needs_interceptor() || args.intercept;
+    let wants_runtime = runtime::is_wanted(kind);
     if let Some(list) = env::var_os(PRELOAD) {
         if kind == ProgramKind::Foreign {
             process::set_variable(PRELOAD, replace_preload(&list, |_| None).as_deref());
-        } else if wants_interceptor || is_active() {
+        } else if wants_runtime {
             process::set_variable(PRELOAD, replace_preload(&list, hide_from_musl).as_deref());
         }
     }
@@ -141,18 +136,39 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
             Some("it is set-user-ID, set-group-ID or has capabilities; call scifs_map".into())
         }
         ProgramKind::Foreign => Some("it is built for another architecture".into()),
-        _ if wants_interceptor && !is_active() => {
-            interceptor::start(&command).err().map(|unavailable| unavailable.to_string())
-        }
+        _ if wants_runtime => Some(run_in_runtime(&path, &args.command)),
         _ => None,
     };
     if let Some(reason) = slow_path_reason {
-        eprintln!("scifs: warning: {} maps files on the slow path, since {reason}", display.display());
+        runtime::warn_of_slow_path(&display, &reason);
     }
     Err(cannot_run(process::exec(&path, &args.command)).into())
 }
 
-/// Sets the variables through which the preload library and the interceptor get their options.
+/// Replaces this process with the runtime, or returns the reason why it cannot.
+fn run_in_runtime(program: &CStr, arguments: &[OsString]) -> String {
+    if runtime::is_traced() {
+        return "a debugger has started it; attach the debugger after the program has started".into();
+    }
+    let part = installed::SPREAD_PROCESS;
+    let executable = match part.find() {
+        Ok(path) => path,
+        Err(paths) => {
+            return format!("{} is missing (tried {paths}); install it, or set {}", part.name, part.variable);
+        }
+    };
+    let library = match library::find() {
+        Ok(path) => path,
+        Err(error) => return format!("scifs {error}"),
+    };
+    let error = match Launch::new(program, program, library.as_os_str(), runtime::own_environment()) {
+        Ok(launch) => process::exec_with(&executable, arguments, &launch.environment),
+        Err(errno) => errno.into(),
+    };
+    format!("{} cannot be started: {error}", executable.display())
+}
+
+/// Sets the variables through which the preload library and the runtime get their options.
 fn export(args: &Args, command: &Path) -> Result<(), ExecError> {
     let set = |name, value: &OsStr| process::set_variable(name, Some(value));
     set(PRELOAD, &prepend_preload(&library::find()?, env::var_os(PRELOAD).as_deref()));
@@ -166,15 +182,13 @@ fn export(args: &Args, command: &Path) -> Result<(), ExecError> {
             shm::prepare(path).map_err(|source| ExecError::Shm { path: path.clone(), source })?.as_os_str(),
         );
     }
+    if args.intercept {
+        set(INTERCEPT_VARIABLE, "1".as_ref());
+    }
     if args.user_mode_only {
         set(USER_MODE_ONLY_VARIABLE, "1".as_ref());
     }
     Ok(())
-}
-
-/// Implements the hidden subcommand of a stand-in. Returns only on failure.
-pub(super) fn stand_in(args: &StandInArgs) -> Result<(), CliError> {
-    Err(ExecError::StandIn(interceptor::stand_in::run(args)).into())
 }
 
 /// Replaces or removes the preload library in an `LD_PRELOAD` value. Returns `None` if no library is left.

@@ -10,8 +10,9 @@ use scifs_spread_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use super::paging::{Epoch, Fault};
-use super::{BUFFER_BYTES_MAX, Period, image, inputs};
+use super::{BUFFER_BYTES_MAX, KERNEL_ADDRESS, Period, image, inputs};
 use crate::cpu::Call;
+use crate::role::Role;
 
 /// The kernel's limit on an argument of execve(2).
 const TEXT_BYTES_MAX: usize = 128 << 10;
@@ -84,6 +85,15 @@ unsafe extern "C" {
     fn scifs_exchange_fault();
 }
 
+/// Returns the end of the addresses that this process writes for the program. A rank has no memory of its own below
+/// the gate. Under `scifs exec` the two are mixed, and the program answers for its pointers as it does to a library.
+fn writable_end() -> usize {
+    match Role::current() {
+        Role::Rank => HOME_GATE,
+        Role::Exec => KERNEL_ADDRESS,
+    }
+}
+
 /// Copies up to the first inaccessible byte, and returns the number of bytes copied.
 ///
 /// # Safety
@@ -131,8 +141,8 @@ pub(super) fn write_here(address: usize, bytes: &[u8]) -> usize {
 
 /// Writes to the program's memory in this process, up to the first inaccessible byte.
 pub(crate) fn copy_some(from: usize, to: usize, bytes: usize) -> usize {
-    assert!(to.saturating_add(bytes) <= HOME_GATE, "the target is the program's");
-    // SAFETY: no memory of this process lies below the gate.
+    assert!(to.saturating_add(bytes) <= writable_end(), "the target is the program's");
+    // SAFETY: see `writable_end`.
     unsafe { copy(from, to, bytes) }
 }
 
@@ -193,7 +203,7 @@ pub(crate) fn read_texts(mut address: usize) -> Result<Vec<Vec<u8>>> {
 
 pub(crate) fn write<T: IntoBytes + Immutable + ?Sized>(address: usize, value: &T) -> Result<()> {
     let bytes = value.as_bytes();
-    if address.saturating_add(bytes.len()) > HOME_GATE {
+    if address.saturating_add(bytes.len()) > writable_end() {
         return Err(Errno::FAULT);
     }
     let written = match &*image::hold() {
@@ -219,7 +229,7 @@ pub(crate) fn claim_word(address: usize) -> Result<()> {
 
 /// Changes a futex word atomically, unless `change` returns `None`. Returns its previous value.
 pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -> Result<u32> {
-    if !address.is_multiple_of(size_of::<u32>()) || address >= HOME_GATE {
+    if !address.is_multiple_of(size_of::<u32>()) || address >= writable_end() {
         return Err(Errno::INVAL);
     }
     loop {
@@ -238,10 +248,10 @@ pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -
 
 /// Replaces a word in this process if it has the value `old`, and returns the value that it has had.
 pub(crate) fn exchange_here(address: usize, old: u32, new: u32) -> Result<u32> {
-    assert!(address < HOME_GATE, "the word is the program's");
+    assert!(address < writable_end(), "the word is the program's");
     loop {
         let before = Circumstances::current();
-        // SAFETY: no memory of this process lies below the gate, and a fault ends the function.
+        // SAFETY: see `writable_end`. A fault ends the function.
         let Outcome { value, miss } = unsafe { scifs_exchange(address, old, new) };
         match u32::try_from(value) {
             Ok(found) => return Ok(found),

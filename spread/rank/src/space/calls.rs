@@ -61,7 +61,7 @@ impl Mapping {
         (!self.has(libc::MAP_ANONYMOUS)).then(|| FileSource::new(&self.path(), start, start, self.offset))
     }
 
-    fn call(&self) -> Call {
+    pub(crate) fn call(&self) -> Call {
         let Self { address, bytes, protection, flags, file, offset } = *self;
         let arguments = [address, bytes, protection as usize, flags as u32 as usize, file, offset];
         Call::new(libc::SYS_mmap, &arguments)

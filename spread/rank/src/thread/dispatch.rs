@@ -21,8 +21,6 @@ use crate::space::Space;
 use crate::{calls, clocks, cpus, lock, memory, procfs, report};
 
 const PR_GET_AUXV: i32 = 0x4155_5856;
-const ARCH_SET_FS: i32 = 0x1002;
-const ARCH_GET_FS: i32 = 0x1003;
 
 /// The calls that any rank answers, or in which a thread only waits for others.
 pub(super) const CALLS_WITHOUT_HOME: [i64; 9] = [
@@ -61,7 +59,11 @@ impl Thread {
         } else {
             self.dispatch(request)
         };
-        if result == Err(Errno::INTR) { Err(self.signals.end_interrupted_call(temporary_mask)) } else { result }
+        if result == Err(Errno::INTR) {
+            Err(self.signals.end_interrupted_call(temporary_mask))
+        } else {
+            result
+        }
     }
 
     fn dispatch(&mut self, request: Call) -> Result<usize> {
@@ -138,14 +140,7 @@ impl Thread {
                 Ok(self.id() as usize)
             }
             SYS_set_robust_list => self.set_robust_list(request),
-            SYS_arch_prctl => match first as i32 {
-                ARCH_SET_FS => {
-                    self.context.thread_pointer = second;
-                    Ok(0)
-                }
-                ARCH_GET_FS => memory::write(second, &self.context.thread_pointer).map(done),
-                _ => Err(Errno::INVAL),
-            },
+            SYS_arch_prctl => self.context.arch_prctl(request).unwrap_or(Err(Errno::INVAL)),
 
             SYS_close | SYS_fcntl | SYS_ioctl | SYS_fstat | SYS_newfstatat
                 if report::is_own(first as i32) =>

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::{Errno, FdFlags, Result, fcntl_setfd};
 use rustix::process::Resource;
+use scifs_client::runtime;
 use scifs_client::sys::duplicate_at_high_number;
 use scifs_spread_abi::{Legacy, SETTINGS_VARIABLE, Settings};
 
@@ -44,7 +45,7 @@ impl Thread {
         };
         settings.options.program = name.into();
         let json = serde_json::to_string(&settings).map_err(|_| Errno::ILSEQ)?;
-        let mut environment: Vec<_> = environment.into_iter().map(loader::hide_from_own_loader).collect();
+        let mut environment: Vec<_> = environment.into_iter().map(runtime::hide).collect();
         environment.insert(0, format!("{SETTINGS_VARIABLE}={json}").into_bytes());
         let inherited = Vec::from_iter(self.process.job_descriptors().chain(settings.report));
         let set_flags = |flags: i32| {

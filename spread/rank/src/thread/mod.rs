@@ -6,7 +6,7 @@ mod dispatch;
 mod execute;
 mod pause;
 mod processor;
-mod spawn;
+pub(crate) mod spawn;
 mod sync;
 mod times;
 

@@ -21,18 +21,18 @@ use crate::wire::Order;
 use crate::{cpu, job, lock, memory, peer};
 
 /// The flags of clone(2) for a thread and for vfork(2), and those that any kind of child may have.
-const THREAD: i32 =
+pub(crate) const THREAD: i32 =
     libc::CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SIGHAND | libc::CLONE_THREAD;
-const VFORK: i32 = libc::CLONE_VM | libc::CLONE_VFORK;
-const OPTIONAL: i32 = libc::CLONE_SETTLS
+pub(crate) const VFORK: i32 = libc::CLONE_VM | libc::CLONE_VFORK;
+pub(crate) const OPTIONAL: i32 = libc::CLONE_SETTLS
     | libc::CLONE_PARENT_SETTID
     | libc::CLONE_CHILD_SETTID
     | libc::CLONE_CHILD_CLEARTID
     | libc::CLONE_DETACHED;
 /// The stack on which this process's own code runs for a thread or a child.
-const STACK_BYTES: usize = 512 << 10;
+pub(crate) const STACK_BYTES: usize = 512 << 10;
 
-fn check(result: c_int) -> Result<usize> {
+pub(crate) fn check(result: c_int) -> Result<usize> {
     usize::try_from(result)
         .map_err(|_| Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::AGAIN))
 }

@@ -18,6 +18,8 @@ type Part = &'static [&'static str];
 
 const JAVA: Part = &["jvm-adapter"];
 const SPREAD: Part = &["spread"];
+/// `scifs exec` runs Go, static and musl programs in it.
+const EXEC_RUNTIME: Part = &["spread/rank"];
 /// These crates are linked into `scifs`, and so have a say in its help and in `scifs doctor`.
 const SUBCOMMANDS: Part = &["jvm-adapter/launcher", "spread/launcher", "cli/watch"];
 const PYTHON: Part = &["bindings/python"];
@@ -43,6 +45,7 @@ const USES: &[(&[&str], &[Part])] = &[
     (&["host/models", "host/simulations", "host/heap", "hostile", "chaos"], &[TEST_CRATE]),
     (&["litmus", "vm", "posix", "verbs/conformance", "verbs/lossy"], &[TEST_CRATE]),
     (&["posix/clients", "exec"], &[TEST_CRATE, INTEGRATION]),
+    (&["exec", "host/1", "host/2", "host/3", "host/4"], &[EXEC_RUNTIME]),
     (
         &["host/1", "host/2", "host/3", "host/4"],
         &[TEST_CRATE, INTEGRATION, SUBCOMMANDS, NBD, EXAMPLES, PACKAGING],
