@@ -10,6 +10,10 @@ on:
       command:
         type: string
         required: true
+      products:
+        description: A directory to keep as an artifact with the given name
+        type: string
+        default: ""
 
 jobs:
   test:
@@ -42,6 +46,12 @@ jobs:
           # Ubuntu's kernel otherwise denies ordinary users the namespaces that Debian allows them.
           echo 0 > /proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - run: ${{ inputs.command }}
+      - uses: actions/upload-artifact@v4
+        if: inputs.products != ''
+        with:
+          name: ${{ inputs.name }}
+          path: ${{ inputs.products }}
+          if-no-files-found: error
       - uses: actions/upload-artifact@v4
         if: always()
         with:
