@@ -1,6 +1,6 @@
 //! Counts the waits that can run out although nothing has failed, because a thread or a node was too slow.
 //!
-//! `docs/reference/limits.md` says what follows for each.
+//! `docs/reference/waits.md` says what follows for each.
 
 use std::sync::LazyLock;
 
@@ -33,7 +33,7 @@ impl Wait {
 }
 
 pub(crate) fn register_metrics(registry: &Registry) {
-    let help = "Waits that ran out. The page Limits of the manual says what follows for each.";
+    let help = "Waits that ran out. The page Timed waits of the manual says what follows for each.";
     let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &INODE];
     let assumptions = [&CORRECTION, &TRUNCATION, &MOUNT_POINT];
     for wait in errors.into_iter().chain(assumptions) {

@@ -50,7 +50,7 @@ pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
 pub(super) const INODE_THREADS_MAX: usize = 1 << 14;
 
 /// How long a request waits for a correction of the kernel's inode that may need a lock which the request
-/// holds itself. `docs/reference/limits.md` says what stays uncorrected afterwards.
+/// holds itself. `docs/reference/waits.md` says what stays uncorrected afterwards.
 pub(super) const CORRECTION_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The same for lowering the size. This is shorter because every chown(2) holds that lock.
