@@ -4,11 +4,13 @@
 //! - [`restart`] is `scifs run`, which runs any command again after a failure.
 //! - [`with_cluster`] runs any command on a private cluster that the ranks form themselves.
 //! - [`hosts`] starts the ranks of those three through ssh.
+//! - [`compare`] times a program with and without a job.
 //! - [`hosted`] runs one node of a private cluster whose hosts belong to Ray or Dask.
 //! - [`watch`] finds the user's jobs, and measures them for `scifs status`, `top` and `dashboard`.
 
 mod children;
 mod cluster;
+pub mod compare;
 mod daemon;
 mod error;
 mod failure;

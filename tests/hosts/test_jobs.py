@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import select
 import shutil
 import signal
@@ -50,6 +51,29 @@ def bare_hosts(hosts):
 def test_an_openmp_program_has_the_pipes_and_the_exit_code(hosts):
     text = "line\n" * 50_000
     assert hosts.run(f"{TEAM} filter", 7, text) == ("3 ranks\n" + text, BANNER)
+
+
+def test_compare_gives_both_runs_the_input_and_prints_their_times(hosts):
+    program = "sh -c 'nproc; cat; echo $0' --compare"
+    output, errors = hosts.run(f"echo text > input && scifs spread {HOSTS} --compare -- {program} < input")
+    plain_cpus, *plain, job_cpus, text, argument = output.split()
+    assert plain == [text, argument] == ["text", "--compare"]
+    assert int(job_cpus) > int(plain_cpus)
+    assert re.search(r"without SciFS [\d.]+ s, with SciFS [\d.]+ s: the speed-up is [\d.]+\n$", errors)
+
+
+def test_compare_refuses_a_pipe_and_reports_a_failed_run(hosts):
+    output, errors = hosts.run(f"echo text | scifs spread {HOSTS} --compare -- cat", 1)
+    assert output == ""
+    assert "cannot give a pipe to two runs" in errors
+    _, errors = hosts.run(f"scifs spread {HOSTS} --compare -- false < /dev/null", 32)
+    assert "the run without SciFS has failed (exit status: 1)" in errors
+
+
+def test_compare_runs_java_too(hosts):
+    output, errors = hosts.run(f"scifs java {HOSTS} --timeout 170 --compare --version < /dev/null")
+    assert output.count("Runtime Environment") == 2
+    assert "the speed-up is" in errors
 
 
 def test_make_compiles_on_hosts_that_have_no_compiler(bare_hosts):

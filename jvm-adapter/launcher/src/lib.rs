@@ -100,6 +100,9 @@ pub struct Args {
     /// May be repeated. Only rank 0 needs this option
     #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
     place: Vec<placement::Rule>,
+    /// Run the program twice, first without SciFS, and print both times. It must not delete or change its input
+    #[arg(long)]
+    compare: bool,
     /// End with a report on the standard error of rank 0: each JVM's time on the CPU and waiting for pages,
     /// the largest cost, and the most contended fields, arrays and monitors, with advice. Each rank needs this
     /// option
@@ -129,6 +132,7 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   scifs java --hosts bob,alice@carol -jar app.jar
+  scifs java --hosts bob,carol --compare -jar app.jar
   scifs java --nodes 3 -cp app.jar Main input.txt
   scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
   scifs java --nodes 3 --cache /srv/index --debug 5005 -jar search.jar
@@ -187,10 +191,18 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Runs the job and exits with its status. Returns only on failure.
+/// Runs the job and exits with its status. Returns only on failure, or after a comparison.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
     let local = resolve_directories(&args.site, "--local", &args.local)?;
     let cache = resolve_directories(&args.site, "--cache", &args.cache)?;
+    if args.compare {
+        let jdk = jdk::Jdk::find()?;
+        // Only the first job on a JDK pays for its image.
+        let _image = image::ensure(&jdk, &find_jar()?)?;
+        let mut plain = std::process::Command::new(jdk.java());
+        plain.args(&args.arguments);
+        return scifs_jobs::compare::run(&args.site, plain);
+    }
     if args.site.has_hosts() {
         if let Some(state) = &args.state {
             restart::check_private_state(state)?;

@@ -65,6 +65,9 @@ pub struct Args {
     /// to be, so the last digits of results can vary, even within one run. Otherwise such machines give only memory
     #[arg(long)]
     mix_vendors: bool,
+    /// Run the program twice, first without SciFS, and print both times. It must not delete or change its input
+    #[arg(long)]
+    compare: bool,
     /// End with a report on the standard error of rank 0: where the time went, and the data for which
     /// the threads contend
     #[arg(long)]
@@ -82,6 +85,7 @@ const EXAMPLES: &str = "\
 Examples:
   scifs spread --hosts bob,alice@carol -- xz -T0 backup.tar
   scifs spread --hosts bob,carol -- make -j96
+  scifs spread --hosts bob,carol --compare -- ./solver
   scifs spread --nodes 2 --threads 4 --profile -- ./solver
   srun -N 8 scifs with-cluster -- scifs spread -- ./solver
   mpirun -n 8 scifs spread --mount /dsm -- ./solver
@@ -186,9 +190,14 @@ impl Runtime for Spread {
     }
 }
 
-/// Runs the job and exits with its status. Returns only on failure.
+/// Runs the job and exits with its status. Returns only on failure, or after a comparison.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
     reject_renamed_variables()?;
+    if args.compare {
+        let mut plain = Command::new(find_program(&args.command[0])?);
+        plain.arg0(&args.command[0]).args(&args.command[1..]);
+        return scifs_jobs::compare::run(&args.site, plain);
+    }
     if args.site.has_hosts() {
         // These mistakes need no login to be found.
         find_program(&args.command[0])?;
