@@ -2,6 +2,7 @@
 
 #include "scenario.h"
 
+#include <dlfcn.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -141,16 +142,23 @@ static void pass_with_other_process(void) {
     for (int round = 0; round < 20; round++) pthread_barrier_wait(of_processes);
 }
 
-static void processes_may_share_it(void) {
+static void share_with_child(typeof(pthread_barrier_init) *initialize) {
     pthread_barrierattr_t attributes;
     pthread_barrierattr_init(&attributes);
     pthread_barrierattr_setpshared(&attributes, PTHREAD_PROCESS_SHARED);
     of_processes = map_page(MAP_SHARED);
-    CHECK(pthread_barrier_init(of_processes, &attributes, 0) == EINVAL);
-    CHECK(pthread_barrier_init(of_processes, &attributes, 2) == 0);
+    CHECK(initialize(of_processes, &attributes, 0) == EINVAL);
+    CHECK(initialize(of_processes, &attributes, 2) == 0);
     pid_t child = start_child(pass_with_other_process);
     pass_with_other_process();
     CHECK(wait_for_child(child) == 0 && pthread_barrier_destroy(of_processes) == 0);
+}
+
+static void processes_may_share_it(void) { share_with_child(pthread_barrier_init); }
+
+/* A process outside the job would call the function of glibc. */
+static void another_program_may_have_initialized_it(void) {
+    share_with_child(dlsym(dlopen("libc.so.6", RTLD_NOW), "pthread_barrier_init"));
 }
 
 static void ignore(int) {}
@@ -174,6 +182,7 @@ int main(int, char **argv) {
         SCENARIO(threads_may_be_replaced),          SCENARIO(more_threads_may_use_it_than_it_needs),
         SCENARIO(serial_thread_may_destroy_it),     SCENARIO(child_may_use_its_copy),
         SCENARIO(processes_may_share_it),           SCENARIO(signals_do_not_end_a_wait),
+        SCENARIO(another_program_may_have_initialized_it),
     };
     return run_scenarios(argv, scenarios, sizeof scenarios / sizeof *scenarios, on_main_thread);
 }

@@ -153,23 +153,34 @@ type Place<'a> = (Seat, Option<&'a RankTable>);
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct ThreadBarrier {
-    table: Table,
-    threads: u32,
+    division: OnceBox<OwnPage<Division>>,
     /// The threads that have begun to use the barrier before it had a division.
     users: AtomicU32,
-    division: OnceBox<OwnPage<Division>>,
+    /// The number of threads, together with [`Self::MARK`].
+    marked_threads: u32,
+    table: Table,
 }
 
 impl ThreadBarrier {
+    /// A barrier of glibc never has this bit at [`Self::MARK_OFFSET`], where it keeps the flag of its futexes. Such a
+    /// barrier may come from a process without this library, so it cannot be the one that is marked.
+    pub(crate) const MARK: u32 = 1 << 31;
+    pub(crate) const MARK_OFFSET: usize = std::mem::offset_of!(Self, marked_threads);
+
     pub(crate) fn new(threads: u32) -> Self {
+        debug_assert!(threads < Self::MARK, "glibc refuses more");
         let table = Table::default();
         table.open(threads);
-        Self { table, threads, users: 0.into(), division: OnceBox::default() }
+        Self { division: OnceBox::default(), users: 0.into(), marked_threads: threads | Self::MARK, table }
+    }
+
+    fn threads(&self) -> u32 {
+        self.marked_threads & !Self::MARK
     }
 
     /// Returns true in one thread of each round.
     pub(crate) fn wait(&self) -> bool {
-        if self.division.get().is_none() && self.threads > 1 && sys::is_spread() {
+        if self.division.get().is_none() && self.threads() > 1 && sys::is_spread() {
             self.division.set(OwnPage(Division::new()));
         }
         let users = self.division.get().map_or(&self.users, |found| &found.tables[found.own_rank()].users);
@@ -229,12 +240,12 @@ impl ThreadBarrier {
     }
 
     fn end_undivided_round(&self) -> bool {
-        let shares = self.division.get().and_then(|found| Some((found, found.take_shares(self.threads)?)));
+        let shares = self.division.get().and_then(|found| Some((found, found.take_shares(self.threads())?)));
         if let Some((division, shares)) = shares {
             self.table.begin_round(0);
             division.open(&shares);
         } else {
-            self.table.begin_round(self.threads);
+            self.table.begin_round(self.threads());
         }
         self.table.released.advance();
         if let Some(division) = self.division.get() {
@@ -255,7 +266,7 @@ impl ThreadBarrier {
         own.table.released.advance();
         if must_close && division.open_tables.fetch_sub(1, SeqCst) == 1 {
             sys::ask_rank(call::DISSOLVE, &[division.name()]);
-            self.table.open(self.threads);
+            self.table.open(self.threads());
         }
         division.announce_seats();
         party == 0

@@ -9,17 +9,15 @@ use crate::thread_barrier::ThreadBarrier;
 
 const _: () = assert!(size_of::<ThreadBarrier>() == size_of::<pthread_barrier_t>());
 
-/// glibc does not use the last word of a barrier. A [`ThreadBarrier`] has null or an aligned address there.
-const LAST_WORD: usize = size_of::<pthread_barrier_t>() / size_of::<usize>() - 1;
-const OF_GLIBC: usize = 1;
+const _: () = assert!(ThreadBarrier::MARK_OFFSET == 12, "glibc has its field `shared` there");
 
 /// # Safety
 /// The barrier must have been initialized, and must outlive the result.
 unsafe fn own<'a>(barrier: *mut pthread_barrier_t) -> Option<&'a ThreadBarrier> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let tag = std::sync::atomic::AtomicUsize::from_ptr(barrier.cast::<usize>().add(LAST_WORD));
-        (tag.load(std::sync::atomic::Ordering::Relaxed) != OF_GLIBC).then(|| &*barrier.cast())
+        let word = barrier.byte_add(ThreadBarrier::MARK_OFFSET).cast::<u32>().read();
+        (word & ThreadBarrier::MARK != 0).then(|| &*barrier.cast())
     }
 }
 
@@ -43,8 +41,6 @@ unsafe extern "C" fn pthread_barrier_init(
         }
         if sharing == libc::PTHREAD_PROCESS_PRIVATE {
             barrier.cast::<ThreadBarrier>().write(ThreadBarrier::new(threads));
-        } else {
-            barrier.cast::<usize>().add(LAST_WORD).write(OF_GLIBC);
         }
     }
     0
