@@ -81,6 +81,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg_attr(test, allow(dead_code))]
 extern "C" fn start() -> i32 {
     if let Some(target) = scifs_client::runtime::Target::inherited() {
+        use_one_arena();
         exec::run(target);
     }
     let text = std::env::var(SETTINGS_VARIABLE).unwrap_or_default();
@@ -99,6 +100,14 @@ extern "C" fn start() -> i32 {
 /// Returns the name that the kernel would give the program's process.
 fn process_name(settings: &Settings) -> CString {
     CString::new(settings.options.program.file_name().unwrap_or_default().as_bytes()).unwrap_or_default()
+}
+
+/// Keeps this executable's malloc from reserving 64 MiB of addresses for each thread, which count against the
+/// program's `ulimit -v`.
+#[allow(unsafe_code)]
+fn use_one_arena() {
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
 }
 
 /// Keeps this executable's malloc from returning the buffers of each message to the kernel, which would make the
