@@ -33,6 +33,11 @@ impl Tally {
         if line.starts_with("    test result:") {
             return Self::default();
         }
+        // The output of several guests has the number of one before each line.
+        let line = match line.split_once("| ") {
+            Some((guest, rest)) if guest.parse::<u8>().is_ok() => rest,
+            _ => line,
+        };
         let words: Vec<_> = line.split([' ', ',', ';']).filter(|word| !word.is_empty()).collect();
         let number = |label| words.windows(2).find(|pair| pair[1] == label)?[0].parse().ok();
         let [passed, failed] = ["passed", "failed"].map(|label| number(label).unwrap_or(0));
@@ -87,6 +92,7 @@ mod tests {
         assert_eq!(parse("   Summary [ 1.2s] 9 tests run: 9 passed (1 slow), 3 skipped"), (9, 0));
         assert_eq!(parse("Summary: 1 failed, 2 skipped, 3 passed"), (3, 1));
         assert_eq!(parse("7 passed, 1 failed"), (7, 1));
+        assert_eq!(parse("0| 7 passed, 1 failed"), (7, 1));
         assert_eq!(parse("==== 1 failed, 7 passed in 61.20s (0:01:01) ===="), (7, 1));
         assert_eq!(parse("[ERROR] Tests run: 9, Failures: 1, Errors: 2, Skipped: 0"), (6, 3));
         assert_eq!(
