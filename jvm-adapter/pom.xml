@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.scifs</groupId>
   <artifactId>scifs-jvm-parent</artifactId>
-  <version>0.3.0</version>
+  <version>0.4.0</version>
   <packaging>pom</packaging>
   <description>Runs one Java program on many JVMs that share a heap in SciFS</description>
 

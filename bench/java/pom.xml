@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>org.scifs</groupId>
   <artifactId>scifs-bench</artifactId>
-  <version>0.3.0</version>
+  <version>0.4.0</version>
   <description>Benchmarks of the JVM adapter against plain Java, RMI and Hazelcast.</description>
 
   <properties>

@@ -4,7 +4,7 @@
   <parent>
     <groupId>org.scifs</groupId>
     <artifactId>scifs-jvm-parent</artifactId>
-    <version>0.3.0</version>
+    <version>0.4.0</version>
   </parent>
   <artifactId>scifs-jvm-tests</artifactId>
   <description>

@@ -46,7 +46,7 @@ spec:
           type: Unconfined
       containers:
         - name: example
-          image: localhost/scifs:0.3.0
+          image: localhost/scifs:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - sh

@@ -55,7 +55,7 @@ spec:
       terminationGracePeriodSeconds: 31536000
       containers:
         - name: scifs
-          image: localhost/scifs:0.3.0
+          image: localhost/scifs:0.4.0
           imagePullPolicy: IfNotPresent
           command: [scifs-container, /scifs/dsm]
           args:
