@@ -1,4 +1,4 @@
-//! Measures what replicas and checkpoints cost, on two nodes that each hold half of the data.
+//! Measures what replicas and checkpoints cost, on nodes that each hold an equal part of the data.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -24,6 +24,9 @@ const REPLICATED_MIB: usize = 1024;
 const CHECKPOINT_MIB: usize = 4096;
 /// One page in this many changes between two checkpoints.
 const CHANGE_INTERVAL: usize = 100;
+
+/// What each of three nodes holds in the experiment of Plurix.
+const SMALL_CHECKPOINT_MIB: [usize; 3] = [20, 40, 60];
 
 const REPLICAS: &str = "write and fsync, 2 replicas against 1";
 const FULL: &str = "full checkpoint against dd";
@@ -63,6 +66,12 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
             }
         }
     }
+    for mib in SMALL_CHECKPOINT_MIB {
+        let name = format!("checkpoint of three nodes with {mib} MiB each");
+        if common.wants(&name) {
+            report.add(benchmark.small_checkpoint(name, mib)?);
+        }
+    }
     Ok(common.finish(&report)?)
 }
 
@@ -99,12 +108,7 @@ impl Benchmark<'_> {
         }
         let image = dir.path().join("image");
         let bytes = 2 * mib_per_node * MIB;
-        let checkpoint = || {
-            self.testbed.interrupts.check()?;
-            let mut command = cluster.sandbox().command(&["checkpoint"]);
-            command.arg(cluster.mountpoint(0)).arg(&image);
-            timed(|| output_of(&mut command).map(drop))
-        };
+        let checkpoint = || self.checkpoint(&cluster, &image);
         for round in self.options.common.rounds_with_progress("checkpoints".into()) {
             record(&mut full.baseline, timed(|| dd(&image, bytes / MIB))?, bytes);
             remove(&image)?;
@@ -138,6 +142,33 @@ impl Benchmark<'_> {
             remove(&image)?;
         }
         Ok([full, incremental, pause])
+    }
+
+    fn small_checkpoint(&self, name: String, mib_per_node: usize) -> Result<Row, BenchError> {
+        const NODES: usize = 3;
+        let mut row = Row::new(name.clone(), None, Unit::Milliseconds);
+        row.baseline_name = Some("dd");
+        let cluster = self.testbed.cluster(NODES, "memory=512M")?;
+        for node in 0..NODES {
+            let file = File::create(cluster.path(node, &format!("data{node}")))?;
+            self.fill(&file, node * mib_per_node, mib_per_node)?;
+        }
+        let dir = tempfile::TempDir::with_prefix_in("scifs-bench-", &self.options.dir)?;
+        let image = dir.path().join("image");
+        for _ in self.options.common.rounds_with_progress(name) {
+            record(&mut row.baseline, timed(|| dd(&image, NODES * mib_per_node))?, 1);
+            remove(&image)?;
+            record(&mut row.subject, self.checkpoint(&cluster, &image)?, 1);
+            remove(&image)?;
+        }
+        Ok(row)
+    }
+
+    fn checkpoint(&self, cluster: &Cluster, image: &Path) -> Result<Duration, BenchError> {
+        self.testbed.interrupts.check()?;
+        let mut command = cluster.sandbox().command(&["checkpoint"]);
+        command.arg(cluster.mountpoint(0)).arg(image);
+        timed(|| output_of(&mut command).map(drop))
     }
 
     /// Writes and syncs pages that are all different, numbered from the MiB `first`.

@@ -1,5 +1,6 @@
 //! `scifs-bench`: measures SciFS against baselines, such as raw sockets, tmpfs and MPI, in the same run.
 
+mod andrew;
 mod apps;
 mod comparison;
 mod counters;
@@ -14,6 +15,7 @@ mod membership;
 mod memory;
 mod nbd;
 mod pages;
+mod papers;
 mod report;
 mod restart;
 mod testbed;
@@ -48,6 +50,10 @@ enum Command {
     Pages(pages::Options),
     /// Compare tar, ls, git and warm reads with bindfs over tmpfs, and a busy directory with cache=off.
     Files(files::Options),
+    /// Compare the Andrew benchmark on one to four nodes with a local directory.
+    Andrew(andrew::Options),
+    /// Repeat the experiments of Kaffemik, MemX, Khazana, Libra and Plurix, beside their published results.
+    Papers(papers::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves, and the time to join.
     Membership(membership::Options),
     /// Compare a working set of three times the memory of a node with tmpfs.
@@ -97,6 +103,8 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Fabric(options) => Ok(fabric::compare(options)?),
         Command::Pages(options) => pages::compare(options),
         Command::Files(options) => files::compare(options),
+        Command::Andrew(options) => andrew::compare(options),
+        Command::Papers(options) => papers::compare(options),
         Command::Membership(options) => membership::compare(options),
         Command::WorkingSet(options) => working_set::compare(options),
         Command::Memory(options) => memory::compare(options),

@@ -33,6 +33,8 @@ enum Benchmark {
     Pages,
     /// tar, ls, git and warm reads, compared with bindfs over tmpfs
     Files,
+    /// The Andrew benchmark on one to four nodes, compared with a local directory
+    Andrew,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
     /// A working set of three times the memory of a node, compared with tmpfs
@@ -59,6 +61,8 @@ enum Benchmark {
     Python,
     /// Two Go processes that read one mapping under scifs exec, compared with tmpfs
     Go,
+    /// The experiments of Kaffemik, MemX, Khazana, Libra and Plurix, beside their published results
+    Papers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -76,6 +80,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Pages, Fabric::Tcp),
     (Benchmark::Pages, Fabric::Rdma),
     (Benchmark::Files, Fabric::Tcp),
+    (Benchmark::Andrew, Fabric::Tcp),
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::WorkingSet, Fabric::Tcp),
     (Benchmark::Memory, Fabric::Tcp),
@@ -89,6 +94,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
     (Benchmark::Go, Fabric::Tcp),
+    (Benchmark::Papers, Fabric::Tcp),
 ];
 
 /// The options of the other benchmarks that `speed-up`, `jvm`, `python` and `go` also accept.
@@ -127,7 +133,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if includes(Benchmark::SpeedUp) {
         setup::ensure(&[Capability::Applications])?;
     }
-    let includes_java = includes(Benchmark::SpeedUp) || includes(Benchmark::Jvm);
+    let includes_java = [Benchmark::SpeedUp, Benchmark::Jvm, Benchmark::Papers].into_iter().any(includes);
     if includes_java {
         setup::ensure(&[Capability::Hosts])?;
         let _spinner = progress::announce("building the JVM adapter".into());
@@ -162,6 +168,8 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Fabric => "fabric",
         Benchmark::Pages => "pages",
         Benchmark::Files => "files",
+        Benchmark::Andrew => "andrew",
+        Benchmark::Papers => return papers_command(&program()),
         Benchmark::Membership => "membership",
         Benchmark::WorkingSet => "working-set",
         Benchmark::Memory => return memory_command(),
@@ -232,6 +240,17 @@ fn memory_command() -> Result<Command, Error> {
     let mut command = root::command(&program().to_string_lossy());
     command.arg("memory").arg("--python").arg(venv.base_interpreter()?);
     command.arg("--packages").arg(venv.install_apart(MEMORY_REQUIREMENTS, "bench-memory")?);
+    Ok(command)
+}
+
+/// The experiment of MemX needs root, as `memory` does.
+pub(crate) fn papers_command(program: &Path) -> Result<Command, Error> {
+    setup::ensure(&[Capability::Hosts, Capability::Languages])?;
+    // sudo replaces the PATH, on which it would find another JDK or none.
+    let mut path = std::ffi::OsString::from("PATH=");
+    path.push(std::env::var_os("PATH").unwrap_or_default());
+    let mut command = root::command("env");
+    java::export_agent(&mut command).arg(path).arg(program).args(["papers", "--jar"]).arg(jar());
     Ok(command)
 }
 

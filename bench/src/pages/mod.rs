@@ -25,9 +25,10 @@ use crate::counters::Counters;
 use crate::error::{BenchError, io_error};
 use crate::fabric::mode::Mode;
 use crate::fabric::{self, FabricName};
+use crate::heap;
 use crate::measurement::{Measurement, PAGE_BYTES};
 use crate::report::{Report, Row, Unit};
-use crate::testbed::{self, Testbed, TestbedOptions};
+use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 use crate::worker::Worker;
 
 #[derive(Debug, Args)]
@@ -181,6 +182,7 @@ impl Bench<'_> {
                 FabricName::Tcp => ("a raw round trip", fabric::raw_page_round_trip(mode, effort)?),
                 FabricName::Rdma => ("a raw RDMA READ", fabric::raw_page_read(mode, effort)?),
             },
+            Baseline::MinimalFetch => ("a minimal fetch", self.minimal_fetch(times.len())?),
             Baseline::Stream => {
                 let bytes = workload.script.file_bytes();
                 let protection = self.options.protection();
@@ -196,6 +198,13 @@ impl Bench<'_> {
                 ("the faster node", Measurement { typical, p99: None })
             }
         })
+    }
+
+    fn minimal_fetch(&self, pages: usize) -> Result<Measurement, BenchError> {
+        let dir = tempfile::TempDir::with_prefix("scifs-bench-")?;
+        let program = heap::compile(dir.path(), self.testbed.libraries(), include_str!("fetch.c"), &[])?;
+        let output = output_of(Command::new(program).args([&pages.to_string(), self.options.mode.name()]))?;
+        Ok(Measurement { typical: serde_json::from_str(&output)?, p99: None })
     }
 
     /// Runs a workload on a new file, and returns the times of its timed steps. `dirs` has each process's path

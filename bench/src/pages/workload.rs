@@ -21,6 +21,8 @@ const HOGWILD_MILLISECONDS: usize = 3000;
 pub(super) enum Baseline {
     /// The fetch of one page over raw TCP or raw verbs.
     RoundTrip,
+    /// A fault that userfaultfd resolves with one request over raw TCP.
+    MinimalFetch,
     /// The transfer of as many bytes over one TCP connection.
     Stream,
     /// The same script on tmpfs.
@@ -37,7 +39,7 @@ pub(super) struct Workload {
 }
 
 pub(super) fn all(effort: u32) -> Vec<Workload> {
-    use Baseline::{FasterNode, RoundTrip, Stream, Tmpfs};
+    use Baseline::{FasterNode, MinimalFetch, RoundTrip, Stream, Tmpfs};
     use Unit::{Frequency, Latency, Rate};
     let scaled = |default: usize| (default * effort as usize).div_ceil(100);
     let sparse = Pages::Sparse(scaled(MISSES).next_power_of_two().max(64));
@@ -47,6 +49,7 @@ pub(super) fn all(effort: u32) -> Vec<Workload> {
     let workload = |name, unit, baseline, script| Workload { name, unit, baseline, script };
     vec![
         workload(READ_MISS, Latency, RoundTrip, remote(sparse, Load)),
+        workload("cold page", Latency, MinimalFetch, remote(sparse, Load)),
         workload("load and then store", Latency, RoundTrip, remote(sparse, Update)),
         workload("migration of a dirty page", Latency, RoundTrip, migrations(scaled(SWEEPS))),
         workload("write upgrade", Latency, RoundTrip, upgrades(scaled(SWEEPS))),

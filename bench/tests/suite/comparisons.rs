@@ -101,7 +101,7 @@ fn page_workloads_report_baselines_with_spinning_receivers() {
     let tmp = TempDir::new("pages");
     let lines = lines_of(&mut tmp.bench(scifs(), &["pages", "--rounds=2", "--path=mmap,exec"]));
     // The workloads that make only system calls have no access path.
-    assert_eq!(lines.len(), 2 * 10 + 4);
+    assert_eq!(lines.len(), 2 * 11 + 4);
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
@@ -109,7 +109,7 @@ fn page_workloads_report_baselines_with_spinning_receivers() {
 fn page_workloads_report_baselines_with_blocking_receivers() {
     let tmp = TempDir::new("blocking");
     let arguments = ["pages", "--rounds=2", "--mode=blocking", "--path=mmap,libscifs"];
-    assert_eq!(lines_of(&mut tmp.bench(scifs(), &arguments)).len(), 2 * 10 + 4);
+    assert_eq!(lines_of(&mut tmp.bench(scifs(), &arguments)).len(), 2 * 11 + 4);
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 

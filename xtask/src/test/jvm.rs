@@ -11,7 +11,7 @@ use crate::error::{Context, Error, output_of};
 use crate::manual::page::read_text;
 use crate::once::Once;
 use crate::setup::{self, Capability};
-use crate::{bench, java};
+use crate::{bench, java, paths};
 
 /// The JUnit classes that have suites of their own. [`acceptance`] runs all others.
 const DIFFERENTIAL: &str = "DifferentialTest";
@@ -76,6 +76,14 @@ pub(super) fn programs(runner: &Runner) -> Result<(), Error> {
 }
 
 /// The benchmark is written in Java, whatever the language of its applications.
+pub(super) fn papers(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Fuse])?;
+    prepare(runner)?;
+    bench::build_jar()?;
+    let mut benchmark = bench::papers_command(&paths::debug().join("scifs-bench"))?;
+    runner.check(benchmark.args(["--rounds=1", "--effort=10"]))
+}
+
 pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Fuse, Capability::Hosts, Capability::Spread])?;
     bench::build_jar()?;

@@ -242,6 +242,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the benchmarks, with tiny workloads"),
     suite("speed-up", Remainder, Busy, 60, Programs(jvm::speed_up))
         .about("the benchmark of applications compares their output and draws its chart"),
+    suite("papers", Remainder, Busy, 200, Programs(jvm::papers))
+        .about("the experiments of the papers give all of their figures"),
     suite("litmus/4", Remainder, Alone, 35, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
     suite("vm/scattered", Remainder, Light, 10, Programs(vm::scattered))

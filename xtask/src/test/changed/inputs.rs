@@ -65,6 +65,7 @@ const USES: &[(&[&str], &[Part])] = &[
     (&["wheel"], &[WHEEL, PYTHON, JAVA, SPREAD, EXAMPLES]),
     (&["benchmarks"], &[BENCH, NBD, EXAMPLES, SPREAD, HOSTS]),
     (&["speed-up"], &[BENCH, SPREAD, HOSTS]),
+    (&["papers"], &[BENCH, JAVA, SPREAD, HOSTS]),
     (&["soak"], &[&["tests/soak"], TEST_CRATE, HOSTS, JAVA, SPREAD, EXAMPLES]),
     (&["ssh"], &[HOSTS, JAVA, SPREAD, PYTHON, EXAMPLES, JOB]),
     (&["ssh/watch"], &[HOSTS, SPREAD, SUBCOMMANDS]),

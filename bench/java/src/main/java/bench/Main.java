@@ -46,6 +46,9 @@ public final class Main {
         case "matrix" -> main.matrix();
         case "map" -> main.map();
         case "call" -> main.call();
+        case "allocation" -> main.allocation();
+        case "reads" -> main.inScratchDirectory(main::reads);
+        case "queries" -> main.inScratchDirectory(main::queries);
         case "stream" -> main.inScratchDirectory(main::stream);
         case "log" -> main.inScratchDirectory(main::log);
         default -> main.startup();
@@ -165,6 +168,14 @@ public final class Main {
     compare(row, "ms", sums.get("fetch"), sums.get("call"));
   }
 
+  private void allocation() throws Exception {
+    compare(
+        "allocation of a shared object",
+        "ns",
+        plain(SharedAllocation.class).get("allocation"),
+        adapted(2, RemoteWorkers.PLACEMENT, SharedAllocation.class).get("allocation"));
+  }
+
   private interface FileBenchmark {
     void run(Path directory) throws Exception;
   }
@@ -179,6 +190,35 @@ public final class Main {
       }
       Files.delete(directory);
     }
+  }
+
+  private void reads(Path directory) throws Exception {
+    Path file = directory.resolve("data");
+    SmallReads.create(file);
+    compareWithAndWithoutCache(directory, SmallReads.class, file);
+  }
+
+  private void queries(Path directory) throws Exception {
+    LuceneSearch.createIndex(directory);
+    List<Row> rows = compareWithAndWithoutCache(directory, QueryServer.class, directory);
+    double uncached = rows.get(0).scifs();
+    report.add(new Row("Lucene query, cached / uncached", "us", uncached, rows.get(1).scifs()));
+  }
+
+  /** Reports each result without {@code --cache} and then with it, and returns those rows. */
+  private List<Row> compareWithAndWithoutCache(Path directory, Class<?> main, Path input)
+      throws Exception {
+    List<String> caching = new ArrayList<>(RemoteWorkers.PLACEMENT);
+    caching.addAll(List.of("--cache", directory.toString()));
+    Map<String, Result> plain = plain(main, input.toString());
+    Map<String, Result> uncached = adapted(2, RemoteWorkers.PLACEMENT, main, input.toString());
+    Map<String, Result> cached = adapted(2, caching, main, input.toString());
+    List<Row> rows = new ArrayList<>();
+    for (String name : plain.keySet()) {
+      rows.add(compare(name, "us", plain.get(name), uncached.get(name)));
+      rows.add(compare(name + ", cached", "us", plain.get(name), cached.get(name)));
+    }
+    return rows;
   }
 
   private void stream(Path directory) throws Exception {

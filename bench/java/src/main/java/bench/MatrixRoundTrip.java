@@ -133,6 +133,11 @@ public final class MatrixRoundTrip {
             .print();
       }
     }
+    double first = Timing.steadyState(400, () -> new Client().call(service, 100, true));
+    new Result("a new matrix", first, 0, processes).print();
+    int[][] empty = {};
+    double overhead = Timing.steadyState(400, () -> service.modify(empty, 0));
+    new Result("an empty matrix", overhead, 0, processes).print();
   }
 
   /** Starts a second server if placement put the first one in this process. */

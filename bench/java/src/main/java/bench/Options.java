@@ -38,6 +38,9 @@ record Options(
           "matrix",
           "map",
           "call",
+          "allocation",
+          "reads",
+          "queries",
           "stream",
           "log",
           "startup");

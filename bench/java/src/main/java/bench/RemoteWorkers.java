@@ -12,7 +12,7 @@ import java.util.concurrent.Future;
 
 /** Threads that the options in {@link #PLACEMENT} put outside the process of {@code main}. */
 final class RemoteWorkers implements AutoCloseable {
-  private static final String NAME = "remote";
+  static final String NAME = "remote";
   static final List<String> PLACEMENT = List.of("--place", NAME + "=1");
 
   private final List<ExecutorService> workers = new ArrayList<>();

@@ -3,6 +3,7 @@ package bench.libraries;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.stream.Stream;
 import org.apache.lucene.analysis.standard.StandardAnalyzer;
 import org.apache.lucene.document.Field;
 import org.apache.lucene.document.TextField;
@@ -44,18 +45,30 @@ public final class LuceneSearch extends PooledWorkload {
     }
   }
 
+  /** Returns queries of two words each. */
+  public static List<String> queries(int count) {
+    Text text = new Text(2, VOCABULARY);
+    return Stream.generate(() -> text.line(2)).limit(count).toList();
+  }
+
+  /** Returns a hash of the ten best documents for any of the words. */
+  public static long hashOfHits(IndexSearcher searcher, String words) throws IOException {
+    BooleanQuery.Builder query = new BooleanQuery.Builder();
+    for (String word : words.split(" ")) {
+      query.add(new TermQuery(new Term("text", word)), BooleanClause.Occur.SHOULD);
+    }
+    long hash = 0;
+    for (ScoreDoc hit : searcher.search(query.build(), 10).scoreDocs) {
+      hash = hash * 31 + hit.doc;
+    }
+    return hash;
+  }
+
   @Override
   long part(int index) throws IOException {
-    Text text = new Text(2, VOCABULARY);
     long checksum = 0;
-    for (int i = 0; i < QUERIES; i++) {
-      BooleanQuery.Builder query = new BooleanQuery.Builder();
-      for (int j = 0; j < 2; j++) {
-        query.add(new TermQuery(new Term("text", text.word())), BooleanClause.Occur.SHOULD);
-      }
-      for (ScoreDoc hit : searcher.search(query.build(), 10).scoreDocs) {
-        checksum = checksum * 31 + hit.doc;
-      }
+    for (String query : queries(QUERIES)) {
+      checksum = checksum * 31 + hashOfHits(searcher, query);
     }
     return checksum;
   }
