@@ -1,5 +1,5 @@
 #!/bin/bash
-# Usage: two-nodes.sh [--link loopback|lan|slow] [--compare] SCIFS spread|java ARGUMENT...
+# Usage: two-nodes.sh [--link loopback|lan|slow] [--compare | --user ID] SCIFS spread|java ARGUMENT...
 #        two-nodes.sh [--link loopback|lan|slow] --round-trip
 #
 # Runs a job as if on two machines with one CPU each: a node and its rank are confined to CPU 0, and the other
@@ -12,10 +12,13 @@
 #   --compare     Also run the plain program on one CPU and on two, and print the round trip and the speed-ups
 #                 to the standard error. The program thus runs three times, and must not consume its input
 #                 files. The ARGUMENTs must not include options of scifs.
+#   --user ID     Run the job with this user and group ID instead of the caller's.
 #   --round-trip  Only print the measured round trip.
 set -euo pipefail
 self=$(realpath "$0")
 link=loopback
+# The user, the group and the supplementary groups of the job.
+identity=("$EUID" "$(id --group)" "$(id --groups)")
 
 usage() {
     sed -n '2,/^[^#]/s/^# \?//p' "$self" >&2
@@ -77,6 +80,7 @@ measure() {
 
 compare() {
     local plain=("${@:3}") round_trip one_cpu two_cpus two_nodes
+    [ "${identity[0]}" = $EUID ] || refuse "--compare runs the plain program as the caller; omit --user"
     [[ ! -p /dev/stdin && ! -S /dev/stdin ]] ||
         refuse "--compare cannot give a pipe to three runs; redirect the input from a file or from /dev/null"
     [[ $2 = java || ${3-} != -?* || $3 = -- ]] || refuse "--compare allows no options of scifs, such as $3"
@@ -96,6 +100,7 @@ action=run
 while [[ ${1-} = --* ]]; do
     case $1 in
         --link) [ $# -ge 2 ] || usage; link=$2; shift ;;
+        --user) [ $# -ge 2 ] || usage; identity=("$2" "$2" "$2"); shift ;;
         --compare | --round-trip | --beside-hosts) action=${1#--} ;;
         *) usage ;;
     esac
@@ -106,7 +111,7 @@ if [[ $action = run || $action = compare ]]; then
     [[ ${3-} != --nodes* ]] || refuse "leave out --nodes, because this script starts the nodes"
 fi
 case $action in
-    run) exec_beside_hosts "$self" --beside-hosts $EUID "$(id --group)" "$(id --groups)" "$@" ;;
+    run) exec_beside_hosts "$self" --beside-hosts "${identity[@]}" "$@" ;;
     beside-hosts) run_job "$@" ;;
     compare) compare "$@" ;;
     round-trip) exec_beside_hosts round-trip ;;

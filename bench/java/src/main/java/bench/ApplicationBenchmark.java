@@ -38,6 +38,7 @@ final class ApplicationBenchmark {
 
   private final Options options;
   private final Report report;
+  private final User user;
   private final Launcher launcher;
   private final Size size;
   private final WorkDirectory work;
@@ -46,10 +47,13 @@ final class ApplicationBenchmark {
   /** Null unless the user has asked for a chart. */
   private final SpeedUps speedUps;
 
-  ApplicationBenchmark(Options options, Report report, Size size) throws IOException {
+  ApplicationBenchmark(Options options, Report report, Size size)
+      throws IOException, InterruptedException {
     this.options = options;
     this.report = report;
-    this.launcher = new Launcher(options);
+    // Only the simulated hosts are sure to let an ordinary user open /dev/fuse.
+    this.user = options.speedUp() ? User.ordinary(options, report) : User.CALLER;
+    this.launcher = new Launcher(options, user);
     this.size = size;
     this.speedUps =
         options.chart() == null ? null : new SpeedUps(options.chart(), options.link(), size);
@@ -208,7 +212,7 @@ final class ApplicationBenchmark {
         return launcher.onTwoHosts(invocation);
       }
       String cpus = mode == Mode.PLAIN_ON_TWO_CPUS ? "0,1" : "0";
-      return Launcher.onCpus(cpus, invocation.plainCommand());
+      return user.command(Launcher.onCpus(cpus, invocation.plainCommand()));
     }
 
     private void check(Path run) throws IOException, FailedRun {

@@ -23,9 +23,11 @@ final class Launcher {
   }
 
   private final Options options;
+  private final User user;
 
-  Launcher(Options options) {
+  Launcher(Options options, User user) {
     this.options = options;
+    this.user = user;
   }
 
   /** Returns the command for a job whose nodes all share the CPUs of this machine. */
@@ -35,7 +37,8 @@ final class Launcher {
 
   /** Returns the command for a job on two hosts with one CPU each. */
   List<String> onTwoHosts(Invocation invocation) {
-    return join(invocation.scifsArguments(), SCRIPT, "--link", options.link(), options.scifs());
+    List<String> job = join(invocation.scifsArguments(), "--link", options.link(), options.scifs());
+    return user.commandOfScript(SCRIPT, job);
   }
 
   /** Confines a command to a list of CPUs, such as {@code 0,1}. */
@@ -63,6 +66,10 @@ final class Launcher {
   /** Runs a command in a directory, and returns the seconds from its start to its exit. */
   double time(List<String> command, int exitCode, Path directory)
       throws IOException, InterruptedException, FailedRun {
+    user.own(directory);
+    // A program may open its output again, for example as /dev/stdout.
+    user.own(Files.write(directory.resolve(Output.STDOUT), new byte[0]));
+    user.own(Files.write(directory.resolve(Output.STDERR), new byte[0]));
     Files.writeString(directory.resolve("command"), String.join(" ", command) + "\n");
     ProcessBuilder builder =
         new ProcessBuilder(command)

@@ -44,7 +44,7 @@ final class SteadyBenchmark {
   SteadyBenchmark(Options options, Report report) {
     this.options = options;
     this.report = report;
-    this.launcher = new Launcher(options);
+    this.launcher = new Launcher(options, User.CALLER);
     this.work = new WorkDirectory(options.work());
   }
 
