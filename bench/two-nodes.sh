@@ -1,5 +1,6 @@
 #!/bin/bash
 # Usage: two-nodes.sh [--link loopback|lan|slow] [--compare | --user ID] SCIFS spread|java ARGUMENT...
+#        two-nodes.sh [--link loopback|lan|slow] [--user ID] --peer distcc|parallel|dask PROGRAM ARGUMENT...
 #        two-nodes.sh [--link loopback|lan|slow] --round-trip
 #
 # Runs a job as if on two machines with one CPU each: a node and its rank are confined to CPU 0, and the other
@@ -12,11 +13,14 @@
 #   --compare     Also run the plain program on one CPU and on two, and print the round trip and the speed-ups
 #                 to the standard error. The program thus runs three times, and must not consume its input
 #                 files. The ARGUMENTs must not include options of scifs.
+#   --peer        Start another tool instead of SciFS (see peers.sh), and run the PROGRAM on the first host.
 #   --user ID     Run the job with this user and group ID instead of the caller's.
 #   --round-trip  Only print the measured round trip.
 set -euo pipefail
 self=$(realpath "$0")
 link=loopback
+# The hosts take this directory with them.
+job_dir=/run/scifs-hosts/job
 # The user, the group and the supplementary groups of the job.
 identity=("$EUID" "$(id --group)" "$(id --groups)")
 
@@ -45,23 +49,35 @@ exec_beside_hosts() {
         --link "$link" --pin --share-files --share-pids "$@"
 }
 
-# Usage: scifs_on HOST ARGUMENT...
-scifs_on() {
-    on --as-is "$1" setpriv --reuid "$uid" --regid "$gid" --groups "${groups// /,}" "$scifs" "${@:2}"
+# Usage: user_on HOST PROGRAM ARGUMENT...
+user_on() {
+    on --as-is "$1" setpriv --reuid "$uid" --regid "$gid" --groups "${groups// /,}" "${@:2}"
 }
 
-# Runs beside the hosts. They take the nodes and this directory with them.
-run_job() {
-    local uid=$1 gid=$2 groups=$3 scifs=$4 runtime=$5 dir=/run/scifs-hosts/job
-    shift 5
-    install --directory --owner "$uid" --group "$gid" $dir $dir/n0 $dir/n1
-    export SCIFS_RUNTIME_DIR=$dir/run
-    scifs_on 0 $dir/n0 -o name=n0,listen=10.77.0.1:7000
-    scifs_on 1 $dir/n1 -o name=n1,listen=10.77.0.2:7000,join=10.77.0.1:7000
+# Usage: beside_hosts UID GID GROUPS run_job|run_peer ARGUMENT...
+beside_hosts() {
+    local uid=$1 gid=$2 groups=$3
+    install --directory --owner "$uid" --group "$gid" $job_dir $job_dir/n0 $job_dir/n1
+    "${@:4}"
+}
 
-    scifs_on 1 "$runtime" --mount $dir/n1 --job bench --rank 1 --size 2 "$@" &
-    scifs_on 0 "$runtime" --mount $dir/n0 --job bench --rank 0 --size 2 "$@"
+# The nodes end with the hosts.
+run_job() {
+    local scifs=$1 runtime=$2
+    shift 2
+    export SCIFS_RUNTIME_DIR=$job_dir/run
+    user_on 0 "$scifs" $job_dir/n0 -o name=n0,listen=10.77.0.1:7000
+    user_on 1 "$scifs" $job_dir/n1 -o name=n1,listen=10.77.0.2:7000,join=10.77.0.1:7000
+
+    user_on 1 "$scifs" "$runtime" --mount $job_dir/n1 --job bench --rank 1 --size 2 "$@" &
+    user_on 0 "$scifs" "$runtime" --mount $job_dir/n0 --job bench --rank 0 --size 2 "$@"
     wait $!
+}
+
+run_peer() {
+    source "${self%/*}/peers.sh"
+    "start_$1"
+    user_on 0 "${@:2}"
 }
 
 # Usage: measure VARIABLE COMMAND...
@@ -101,7 +117,7 @@ while [[ ${1-} = --* ]]; do
     case $1 in
         --link) [ $# -ge 2 ] || usage; link=$2; shift ;;
         --user) [ $# -ge 2 ] || usage; identity=("$2" "$2" "$2"); shift ;;
-        --compare | --round-trip | --beside-hosts) action=${1#--} ;;
+        --compare | --peer | --round-trip | --beside-hosts) action=${1#--} ;;
         *) usage ;;
     esac
     shift
@@ -111,8 +127,14 @@ if [[ $action = run || $action = compare ]]; then
     [[ ${3-} != --nodes* ]] || refuse "leave out --nodes, because this script starts the nodes"
 fi
 case $action in
-    run) exec_beside_hosts "$self" --beside-hosts "${identity[@]}" "$@" ;;
-    beside-hosts) run_job "$@" ;;
+    run) exec_beside_hosts "$self" --beside-hosts "${identity[@]}" run_job "$@" ;;
+    peer)
+        [[ $# -ge 2 && $1 =~ ^(distcc|parallel|dask)$ ]] || usage
+        hosts_options=()
+        [ "$1" != parallel ] || hosts_options=(--provide-sshd)
+        exec_beside_hosts "${hosts_options[@]}" "$self" --beside-hosts "${identity[@]}" run_peer "$@"
+        ;;
+    beside-hosts) beside_hosts "$@" ;;
     compare) compare "$@" ;;
     round-trip) exec_beside_hosts round-trip ;;
 esac

@@ -15,6 +15,7 @@
 #                  slow: 0.5 ms and 1 Gbit/s. `hosts.sh --link NAME round-trip` measures the result.
 #   --pin          Confine host N to CPU N.
 #   --ssh          Run sshd on each host. alice knows their keys, and may log in as alice and as bob.
+#   --provide-sshd  Only make sure that /usr/sbin/sshd exists, for a COMMAND that starts it itself.
 #   --share DIR    Show this machine's DIR on all hosts, even if it is below a private directory. Repeatable.
 #   --share-home   Give all hosts the same /home.
 #   --share-files  Give the hosts no private directories, and the users no homes.
@@ -27,7 +28,7 @@ set -euo pipefail
 sources=$(dirname "$(realpath "$0")")
 # Outside these namespaces this is an empty mount point, which all runs have in common.
 state=/run/scifs-hosts
-count=2 link=loopback shared=()
+count=2 link=loopback shared=() needs_sshd=false
 pins=false has_ssh=false shares_home=false shares_files=false shares_pids=false shares_network=false serves=false
 
 fail() {
@@ -41,7 +42,8 @@ parse_options() {
             --hosts) count=${2?--hosts needs a number}; shift ;;
             --link) link=${2?--link needs a name}; shift ;;
             --pin) pins=true ;;
-            --ssh) has_ssh=true ;;
+            --ssh) has_ssh=true needs_sshd=true ;;
+            --provide-sshd) needs_sshd=true ;;
             --share) shared+=("$(realpath --no-symlinks "${2?--share needs a directory}")"); shift ;;
             --share-home) shares_home=true ;;
             --share-files) shares_files=true ;;
@@ -139,8 +141,10 @@ prepare() {
     mkdir -p $state/{bin,host,home/alice,home/bob}
     cp "$sources"/{on,round-trip} $state/bin
     create_names
-    if $has_ssh; then
+    if $needs_sshd; then
         provide_sshd
+    fi
+    if $has_ssh; then
         create_keys
     fi
     chown -R 4242:4242 $state/home/alice

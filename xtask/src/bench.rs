@@ -131,7 +131,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         setup::ensure(&[Capability::Nbd])?;
     }
     if includes(Benchmark::SpeedUp) {
-        setup::ensure(&[Capability::Applications])?;
+        setup::ensure(&[Capability::Applications, Capability::Peers])?;
     }
     let includes_java = [Benchmark::SpeedUp, Benchmark::Jvm, Benchmark::Papers].into_iter().any(includes);
     if includes_java {

@@ -64,6 +64,8 @@ pub(crate) enum Capability {
     Processors,
     /// Measure the speed-up of native applications
     Applications,
+    /// Compare make, xargs and Python pools with distcc, GNU parallel and Dask
+    Peers,
     /// Run third-party file system tests
     FileTests,
     /// Compare everyday work on files with bindfs
@@ -169,11 +171,6 @@ impl Capability {
             ],
             Self::Applications => &[
                 Need(Program("bwa"), "bwa"),
-                Need(Program("bzip2"), "bzip2"),
-                Need(File("/usr/src/googletest/CMakeLists.txt"), "googletest"),
-                CXX,
-                JOBLIB,
-                MAKE,
                 Need(Program("gm"), "graphicsmagick"),
                 Need(Program("povray"), "povray"),
                 Need(Program("primesieve"), "primesieve-bin"),
@@ -181,6 +178,17 @@ impl Capability {
                 MUSCLE,
                 XZ,
                 ZSTD,
+            ],
+            // Debian leaves distccd and the collector of sysstat, on which parallel depends, switched off.
+            Self::Peers => &[
+                Need(Program("distccd"), "distcc"),
+                Need(Program("env_parallel"), "parallel"),
+                Need(File("/usr/bin/dask-worker"), "python3-distributed"),
+                Need(Program("bzip2"), "bzip2"),
+                Need(File("/usr/src/googletest/CMakeLists.txt"), "googletest"),
+                CXX,
+                JOBLIB,
+                MAKE,
             ],
             Self::FileTests => &[FIO],
             Self::Bindfs => &[Need(Program("bindfs"), "bindfs"), Need(Program("git"), "git")],

@@ -85,7 +85,7 @@ pub(super) fn papers(runner: &Runner) -> Result<(), Error> {
 }
 
 pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Hosts, Capability::Spread])?;
+    setup::ensure(&[Capability::Fuse, Capability::Hosts, Capability::Spread, Capability::Peers])?;
     bench::build_jar()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let chart = out.path().join("chart.svg");
@@ -105,7 +105,7 @@ pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
 /// Checks that a program that is not installed fails the benchmark, and loses its old bar.
 fn missing_program(runner: &Runner, chart: &Path) -> Result<(), Error> {
     let table = chart.with_extension("tsv");
-    let old_rows = read_text(&table)? + "xsbench\t2.0\t1.0\t1.0\n";
+    let old_rows = read_text(&table)? + "xsbench\t2.0\t1.0\t1.0\t-\n";
     std::fs::write(&table, old_rows).context(|| format!("write {}", table.display()))?;
     let mut benchmark = bench::speed_up_command(&scifs_program());
     benchmark.args(["applications", "--link", "lan", "--only", "xsbench", "--chart"]).arg(chart);

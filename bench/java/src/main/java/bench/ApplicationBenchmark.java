@@ -3,10 +3,12 @@ package bench;
 import bench.Launcher.FailedRun;
 import bench.Report.Failure;
 import bench.Report.Row;
+import bench.SpeedUps.PeerTime;
 import bench.SpeedUps.Times;
 import bench.applications.Application;
 import bench.applications.Invocation;
 import bench.applications.Output;
+import bench.applications.Peer;
 import bench.applications.Preparation;
 import bench.applications.Size;
 import bench.applications.WorkDirectory;
@@ -20,6 +22,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.OptionalDouble;
 
 /** Times unmodified applications as whole processes, with and without SciFS. */
 final class ApplicationBenchmark {
@@ -27,7 +30,8 @@ final class ApplicationBenchmark {
     PLAIN("plain"),
     PLAIN_ON_TWO_CPUS("plain on two CPUs"),
     ONE_NODE("one node"),
-    TWO_NODES("two nodes");
+    TWO_NODES("two nodes"),
+    PEER("peer");
 
     private final String label;
 
@@ -93,7 +97,7 @@ final class ApplicationBenchmark {
       }
       Invocation invocation = new Preparation(work).prepare(application, size);
       Path directory = work.runs(application.label() + "-" + lowerCase(size));
-      Series series = new Series(title, invocation, application.output(), directory);
+      Series series = new Series(title, invocation, application, directory);
       Map<Mode, Row> rows = series.run();
       rows.values().forEach(report::add);
       Optional<Times> times = series.times();
@@ -121,6 +125,7 @@ final class ApplicationBenchmark {
     private final String title;
     private final Invocation invocation;
     private final Output output;
+    private final Optional<Peer> peer;
     private final Path directory;
 
     /** The times so far. A mode is removed when a run fails, and is not tried again. */
@@ -129,14 +134,18 @@ final class ApplicationBenchmark {
     /** The checksum of the first run, which is without SciFS. It is empty until then. */
     private Optional<String> expected = Optional.empty();
 
-    Series(String title, Invocation invocation, Output output, Path directory) {
+    Series(String title, Invocation invocation, Application application, Path directory) {
       this.title = title;
       this.invocation = invocation;
-      this.output = output;
+      this.output = application.output();
+      this.peer = options.speedUp() ? application.peer() : Optional.empty();
       this.directory = directory;
       seconds.put(Mode.PLAIN, new ArrayList<>());
       if (options.speedUp()) {
         seconds.put(Mode.PLAIN_ON_TWO_CPUS, new ArrayList<>());
+      }
+      if (peer.isPresent()) {
+        seconds.put(Mode.PEER, new ArrayList<>());
       }
       for (Mode mode : adaptedModes) {
         seconds.put(mode, new ArrayList<>());
@@ -154,32 +163,45 @@ final class ApplicationBenchmark {
           }
         }
       }
-      double plain = Timing.median(seconds.get(Mode.PLAIN));
+      double plain = median(Mode.PLAIN);
       if (seconds.containsKey(Mode.PLAIN_ON_TWO_CPUS)) {
-        double speedUp = plain / Timing.median(seconds.get(Mode.PLAIN_ON_TWO_CPUS));
+        double speedUp = plain / median(Mode.PLAIN_ON_TWO_CPUS);
         report.addNote("%s: its own speed-up on two CPUs is %.2f", title, speedUp);
+      }
+      if (seconds.containsKey(Mode.PEER)) {
+        double time = median(Mode.PEER);
+        report.addNote("%s takes %.2f s, a speed-up of %.2f", name(Mode.PEER), time, plain / time);
       }
       Map<Mode, Row> rows = new EnumMap<>(Mode.class);
       for (Mode mode : adaptedModes) {
         if (seconds.containsKey(mode)) {
-          rows.put(mode, new Row(name(mode), "s", plain, Timing.median(seconds.get(mode))));
+          rows.put(mode, new Row(name(mode), "s", plain, median(mode)));
         }
       }
       return rows;
     }
 
-    /** Returns nothing unless all three ways of measuring a speed-up have succeeded. */
+    /** Returns nothing unless all ways of measuring a speed-up have succeeded. */
     Optional<Times> times() {
       List<Mode> modes = List.of(Mode.PLAIN, Mode.PLAIN_ON_TWO_CPUS, Mode.TWO_NODES);
-      if (!seconds.keySet().containsAll(modes)) {
+      boolean hasPeerFailed = peer.isPresent() && !seconds.containsKey(Mode.PEER);
+      if (hasPeerFailed || !seconds.keySet().containsAll(modes)) {
         return Optional.empty();
       }
-      List<Double> medians = modes.stream().map(mode -> Timing.median(seconds.get(mode))).toList();
-      return Optional.of(new Times(medians.get(0), medians.get(1), medians.get(2)));
+      return Optional.of(
+          new Times(
+              median(Mode.PLAIN),
+              OptionalDouble.of(median(Mode.PLAIN_ON_TWO_CPUS)),
+              median(Mode.TWO_NODES),
+              peer.map(it -> new PeerTime(median(Mode.PEER), false))));
+    }
+
+    private double median(Mode mode) {
+      return Timing.median(seconds.get(mode));
     }
 
     private String name(Mode mode) {
-      return title + ": " + mode.label;
+      return title + ": " + (mode == Mode.PEER ? peer.orElseThrow().title() : mode.label);
     }
 
     private void attempt(Mode mode, int round) throws IOException, InterruptedException {
@@ -210,6 +232,9 @@ final class ApplicationBenchmark {
       }
       if (mode == Mode.TWO_NODES) {
         return launcher.onTwoHosts(invocation);
+      }
+      if (mode == Mode.PEER) {
+        return launcher.withPeer(peer.orElseThrow(), invocation);
       }
       String cpus = mode == Mode.PLAIN_ON_TWO_CPUS ? "0,1" : "0";
       return user.command(Launcher.onCpus(cpus, invocation.plainCommand()));

@@ -104,7 +104,13 @@ final class Chart {
     double length = times.speedUp() * BAR_PER_SPEED_UP;
     String bar = "<rect x='%d' y='%d' width='%.1f' height='%d' fill='%s'/>";
     add(bar, left, top, length, 14, times.speedUp() < 1 ? LOSS : GAIN);
-    add(bar, left, top + 15, times.localSpeedUp() * BAR_PER_SPEED_UP, 6, LOCAL);
+    add(
+        bar,
+        left,
+        top + 15,
+        times.oneCpu() / times.twoCpus().orElseThrow() * BAR_PER_SPEED_UP,
+        6,
+        LOCAL);
     // The figure must not cross the line at 1.
     double figureLeft = left + Math.max(length, BAR_PER_SPEED_UP) + 4;
     add("<text x='%.1f' y='%d'>%.2f</text>", figureLeft, top + 11, times.speedUp());

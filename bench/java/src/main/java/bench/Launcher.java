@@ -2,6 +2,7 @@ package bench;
 
 import bench.applications.Invocation;
 import bench.applications.Output;
+import bench.applications.Peer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -38,6 +39,13 @@ final class Launcher {
   /** Returns the command for a job on two hosts with one CPU each. */
   List<String> onTwoHosts(Invocation invocation) {
     List<String> job = join(invocation.scifsArguments(), "--link", options.link(), options.scifs());
+    return user.commandOfScript(SCRIPT, job);
+  }
+
+  /** Returns the command that does the same work on the same hosts with a peer instead of SciFS. */
+  List<String> withPeer(Peer peer, Invocation invocation) {
+    List<String> job =
+        join(invocation.peerCommand(), "--link", options.link(), "--peer", peer.label());
     return user.commandOfScript(SCRIPT, job);
   }
 

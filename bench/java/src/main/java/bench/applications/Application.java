@@ -6,6 +6,7 @@ import static bench.applications.Kind.PROCESSES;
 import static bench.applications.Kind.THREADS;
 
 import java.util.Locale;
+import java.util.Optional;
 
 /** The applications that are measured, and the output by which their runs are compared. */
 public enum Application {
@@ -79,6 +80,16 @@ public enum Application {
   /** Returns the part of the output that must equal that of the plain program. */
   public Output output() {
     return output;
+  }
+
+  /** Returns the tool that SciFS is compared with, if there is one for this application. */
+  public Optional<Peer> peer() {
+    return switch (this) {
+      case MAKE -> Optional.of(Peer.DISTCC);
+      case XARGS -> Optional.of(Peer.PARALLEL);
+      case POOL, JOBLIB -> Optional.of(Peer.DASK);
+      default -> Optional.empty();
+    };
   }
 
   /** Returns whether the application has an input of this size. */

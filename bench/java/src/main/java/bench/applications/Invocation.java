@@ -15,6 +15,9 @@ public final class Invocation {
 
   private int exitCode;
 
+  /** Null unless the application has a {@link Peer}. */
+  private Invocation forPeer;
+
   private Invocation(boolean isJava) {
     this.isJava = isJava;
   }
@@ -44,6 +47,17 @@ public final class Invocation {
   Invocation exitingWith(int code) {
     exitCode = code;
     return this;
+  }
+
+  /** Sets the command that does the same work with the application's {@link Peer}. */
+  Invocation orWithPeer(Invocation invocation) {
+    forPeer = invocation;
+    return this;
+  }
+
+  /** Returns the command line for the application's {@link Peer}, whose daemons must run. */
+  public List<String> peerCommand() {
+    return forPeer.plainCommand();
   }
 
   /** Returns the exit code of a run that has succeeded. */

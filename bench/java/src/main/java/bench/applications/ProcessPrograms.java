@@ -24,10 +24,8 @@ final class ProcessPrograms {
       long: $(LONG:=.o) short
       """;
 
-  private static final String POOL =
+  private static final String COLLATZ =
       """
-      import multiprocessing, sys
-
       def longest_collatz_chain(block):
           longest = 0
           for number in range(block * 5000 + 1, (block + 1) * 5000 + 1):
@@ -37,13 +35,33 @@ final class ProcessPrograms {
                   steps += 1
               longest = max(longest, steps)
           return longest
-
-      with multiprocessing.get_context("fork").Pool(2) as pool:
-          print(pool.map(longest_collatz_chain, range(int(sys.argv[1])), chunksize=4))
       """;
 
+  private static final String POOL =
+      """
+      import multiprocessing, sys
+
+      %s
+      with multiprocessing.get_context("fork").Pool(2) as pool:
+          print(pool.map(longest_collatz_chain, range(int(sys.argv[1])), chunksize=4))
+      """
+          .formatted(COLLATZ);
+
+  /** A partition of the bag is a chunk of the pool. */
+  private static final String POOL_WITH_DASK =
+      """
+      import dask.bag, distributed, sys
+
+      %s
+      client = distributed.Client()
+      client.wait_for_workers(2)
+      blocks = dask.bag.from_sequence(range(int(sys.argv[1])), partition_size=4)
+      print(blocks.map(longest_collatz_chain).compute())
+      """
+          .formatted(COLLATZ);
+
   /** joblib gives an array of this size to its workers as a shared mapping. */
-  private static final String JOBLIB =
+  private static final String RESAMPLING =
       """
       import joblib, numpy, sys
 
@@ -53,8 +71,21 @@ final class ProcessPrograms {
 
       values = numpy.random.default_rng(1).random(1 << 20)
       tasks = (joblib.delayed(median_of_resamples)(values, seed) for seed in range(int(sys.argv[1])))
-      print(joblib.Parallel(n_jobs=2)(tasks))
       """;
+
+  private static final String JOBLIB = RESAMPLING + "print(joblib.Parallel(n_jobs=2)(tasks))\n";
+
+  /** With {@code scatter}, Dask sends the array to each worker once instead of with each task. */
+  private static final String JOBLIB_WITH_DASK =
+      RESAMPLING
+          + """
+          import distributed
+
+          client = distributed.Client()
+          client.wait_for_workers(2)
+          with joblib.parallel_backend("dask", scatter=[values]):
+              print(joblib.Parallel()(tasks))
+          """;
 
   private final Inputs inputs;
   private final Size size;
@@ -65,25 +96,41 @@ final class ProcessPrograms {
   }
 
   Invocation make() throws IOException, InterruptedException {
-    return Invocation.ofProgram("make")
-        .with("-s", "-j3", "-f", inputs.text("googletest.mk", MAKEFILE))
-        .with(size == Size.SHORT ? "short" : "long");
+    Path makefile = inputs.text("googletest.mk", MAKEFILE);
+    String goal = size == Size.SHORT ? "short" : "long";
+    // distcc's manual recommends twice as many jobs as there are CPUs.
+    Invocation distcc =
+        Invocation.ofProgram("make").with("-s", "-j4", "-f", makefile, "CXX=distcc g++", goal);
+    return Invocation.ofProgram("make").with("-s", "-j3", "-f", makefile, goal).orWithPeer(distcc);
   }
 
   Invocation xargs() throws IOException, InterruptedException {
     int files = size.choose(4, 48);
     Path list = inputs.text("files-" + files + ".txt", (inputs.prose(12) + "\n").repeat(files));
+    // The colon is the first host. A second job on each host computes while ssh starts the next.
+    Invocation parallel =
+        Invocation.ofProgram("parallel")
+            .with("--sshlogin", "1/:,1/h1", "--jobs", 2, "-a", list, "bzip2 -9 <{} | cksum");
     return Invocation.ofProgram("xargs")
-        .with("-P3", "-n1", "-d\\n", "-a", list, "sh", "-c", "bzip2 -9 <\"$0\" | cksum");
+        .with("-P3", "-n1", "-d\\n", "-a", list, "sh", "-c", "bzip2 -9 <\"$0\" | cksum")
+        .orWithPeer(parallel);
   }
 
   Invocation pool() throws IOException, InterruptedException {
-    return Invocation.ofProgram(PYTHON).with(inputs.text("pool.py", POOL), size.choose(60, 600));
+    int blocks = size.choose(60, 600);
+    return python("pool.py", POOL, blocks)
+        .orWithPeer(python("pool_with_dask.py", POOL_WITH_DASK, blocks));
   }
 
   Invocation joblib() throws IOException, InterruptedException {
+    int tasks = size.choose(16, 240);
+    return python("resample.py", JOBLIB, tasks)
+        .orWithPeer(python("resample_with_dask.py", JOBLIB_WITH_DASK, tasks));
+  }
+
+  private Invocation python(String name, String program, int count)
+      throws IOException, InterruptedException {
     return Invocation.ofProgram("env")
-        .with("OPENBLAS_NUM_THREADS=1", PYTHON, inputs.text("resample.py", JOBLIB))
-        .with(size.choose(16, 240));
+        .with("OPENBLAS_NUM_THREADS=1", PYTHON, inputs.text(name, program), count);
   }
 }
