@@ -53,7 +53,7 @@ enum Benchmark {
     Restart,
     /// Block device exports, compared with the memory plugin of nbdkit
     Nbd,
-    /// Threaded, OpenMP and Java applications on two nodes, compared with one and two local CPUs; takes hours
+    /// Applications on two nodes, compared with local CPUs, distcc, GNU parallel, Dask and swap; takes hours
     SpeedUp,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
@@ -179,7 +179,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Durability => "durability",
         Benchmark::Restart => "restart",
         Benchmark::Nbd => "nbd",
-        Benchmark::SpeedUp => return Ok(speed_up_command(&release_scifs())),
+        Benchmark::SpeedUp => return speed_up_with_memory_command(),
         Benchmark::Jvm => return Ok(java_command(&release_scifs())),
         Benchmark::Python => return python_command(),
         Benchmark::Go => return go_command(),
@@ -234,13 +234,27 @@ fn java_command(scifs: &Path) -> Command {
 
 /// Creating hosts, cgroups and swap space needs root. The measured programs run as an ordinary user.
 fn memory_command() -> Result<Command, Error> {
+    let mut command = root::command(&program().to_string_lossy());
+    command.arg("memory").args(memory_options()?);
+    Ok(command)
+}
+
+fn speed_up_with_memory_command() -> Result<Command, Error> {
+    let mut command = speed_up_command(&release_scifs());
+    for option in memory_options()? {
+        command.arg("--memory").arg(option);
+    }
+    Ok(command)
+}
+
+/// Installs what the programs of the memory benchmark need, and returns the options that tell it where.
+fn memory_options() -> Result<[String; 2], Error> {
     setup::ensure(&[Capability::Hosts, Capability::Languages])?;
     let _spinner = progress::announce("installing pandas, SciPy and scikit-learn".into());
     let venv = Venv::ensure()?;
-    let mut command = root::command(&program().to_string_lossy());
-    command.arg("memory").arg("--python").arg(venv.base_interpreter()?);
-    command.arg("--packages").arg(venv.install_apart(MEMORY_REQUIREMENTS, "bench-memory")?);
-    Ok(command)
+    let python = venv.base_interpreter()?;
+    let packages = venv.install_apart(MEMORY_REQUIREMENTS, "bench-memory")?;
+    Ok([format!("--python={}", python.display()), format!("--packages={}", packages.display())])
 }
 
 /// The experiment of MemX needs root, as `memory` does.

@@ -7,6 +7,7 @@ import bench.SpeedUps.PeerTime;
 import bench.SpeedUps.Times;
 import bench.applications.Application;
 import bench.applications.Invocation;
+import bench.applications.Kind;
 import bench.applications.Output;
 import bench.applications.Peer;
 import bench.applications.Preparation;
@@ -74,7 +75,10 @@ final class ApplicationBenchmark {
     }
     List<Map<Mode, Row>> results = new ArrayList<>();
     for (Application application : options.applications()) {
-      if (application.supports(size)) {
+      if (application.kind() == Kind.MEMORY) {
+        // Its ratio is the price of missing memory, and does not belong in a mean of speed-ups.
+        measure(application);
+      } else if (application.supports(size)) {
         results.add(measure(application));
       }
     }
@@ -95,12 +99,18 @@ final class ApplicationBenchmark {
         // If this fails at any step, the times of an earlier run must not pass for its result.
         speedUps.remove(application);
       }
-      Invocation invocation = new Preparation(work).prepare(application, size);
       Path directory = work.runs(application.label() + "-" + lowerCase(size));
-      Series series = new Series(title, invocation, application, directory);
-      Map<Mode, Row> rows = series.run();
-      rows.values().forEach(report::add);
-      Optional<Times> times = series.times();
+      Map<Mode, Row> rows = Map.of();
+      Optional<Times> times;
+      if (application.kind() == Kind.MEMORY) {
+        times = Optional.of(new MemoryBenchmark(options, report, size).run(application, directory));
+      } else {
+        Invocation invocation = new Preparation(work).prepare(application, size);
+        Series series = new Series(title, invocation, application, directory);
+        rows = series.run();
+        rows.values().forEach(report::add);
+        times = series.times();
+      }
       if (speedUps != null && times.isPresent()) {
         speedUps.put(application, times.get());
       }

@@ -108,7 +108,7 @@ final class Chart {
         bar,
         left,
         top + 15,
-        times.oneCpu() / times.twoCpus().orElseThrow() * BAR_PER_SPEED_UP,
+        times.oneCpu() / times.twoCpus().orElse(Double.POSITIVE_INFINITY) * BAR_PER_SPEED_UP,
         6,
         LOCAL);
     // The figure must not cross the line at 1.

@@ -24,6 +24,7 @@ record Options(
     boolean speedUp,
     String link,
     Path chart,
+    List<String> memoryOptions,
     int rounds,
     int seconds,
     int timeoutSeconds) {
@@ -71,6 +72,7 @@ record Options(
       --link NAME        the same, over loopback (the default), lan or slow
       --chart FILE.svg   draw the speed-ups, and keep their times in FILE.tsv;
                          applications that this run does not select stay in both
+      --memory WORD      pass a word, such as --size=1G, to scifs-bench memory; repeatable
       --rounds N         how often to run each application in each way (default: %d)
       --timeout SECONDS  the limit for one run (default: %d)
       --work DIR         where to keep downloads, inputs and output (default: %s)
@@ -99,6 +101,7 @@ record Options(
     boolean speedUp = false;
     String link = "loopback";
     Path chart = null;
+    List<String> memoryOptions = new ArrayList<>();
     int rounds = DEFAULT_ROUNDS;
     int seconds = DEFAULT_SECONDS;
     int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
@@ -123,6 +126,7 @@ record Options(
           chart = chart(value(word, words));
           speedUp = true;
         }
+        case "--memory" -> memoryOptions.add(value(word, words));
         case "--rounds" -> rounds = positiveValue(word, words);
         case "--seconds" -> seconds = positiveValue(word, words);
         case "--timeout" -> timeoutSeconds = positiveValue(word, words);
@@ -176,6 +180,7 @@ record Options(
         speedUp,
         link,
         chart,
+        memoryOptions,
         rounds,
         seconds,
         timeoutSeconds);

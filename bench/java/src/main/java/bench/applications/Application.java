@@ -1,6 +1,7 @@
 package bench.applications;
 
 import static bench.applications.Kind.JAVA;
+import static bench.applications.Kind.MEMORY;
 import static bench.applications.Kind.OPENMP;
 import static bench.applications.Kind.PROCESSES;
 import static bench.applications.Kind.THREADS;
@@ -38,6 +39,14 @@ public enum Application {
   LULESH("LULESH", OPENMP, Output.files(Output.STDOUT).onlyLinesContaining("Origin Energy")),
   /** A toolkit for images, which applies four filters. */
   GRAPHICSMAGICK("GraphicsMagick", OPENMP, Output.files("filtered.ppm")),
+  /** A sort of random keys in C++. This and the next three belong to {@code scifs-bench memory}. */
+  QUICKSORT("quicksort", MEMORY, Output.files(Output.STDOUT)),
+  /** A clustering of points with scikit-learn. */
+  KMEANS("k-means", MEMORY, Output.files(Output.STDOUT)),
+  /** Joins and groupings of a table. */
+  PANDAS("pandas", MEMORY, Output.files(Output.STDOUT)),
+  /** Products of a sparse matrix of SciPy with a vector. */
+  PAGERANK("PageRank", MEMORY, Output.files(Output.STDOUT)),
   /** A ray tracer. It compares its image with a reference image itself, and logs the result. */
   SUNFLOW(
       "Sunflow", JAVA, Output.files("{stdout,stderr}").onlyLinesContaining("Image check passed")),
@@ -72,7 +81,7 @@ public enum Application {
     return title;
   }
 
-  /** Returns where the application's parallelism is. */
+  /** Returns what SciFS distributes for the application. */
   public Kind kind() {
     return kind;
   }
@@ -88,7 +97,7 @@ public enum Application {
       case MAKE -> Optional.of(Peer.DISTCC);
       case XARGS -> Optional.of(Peer.PARALLEL);
       case POOL, JOBLIB -> Optional.of(Peer.DASK);
-      default -> Optional.empty();
+      default -> kind == MEMORY ? Optional.of(Peer.SWAP) : Optional.empty();
     };
   }
 

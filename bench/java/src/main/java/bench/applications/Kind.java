@@ -1,10 +1,11 @@
 package bench.applications;
 
-/** Where the parallelism of an application is, which decides how SciFS distributes it. */
+/** What an application has that SciFS can distribute. */
 public enum Kind {
   PROCESSES("Processes"),
   THREADS("Threads"),
   OPENMP("OpenMP"),
+  MEMORY("Memory"),
   JAVA("Java");
 
   private final String title;

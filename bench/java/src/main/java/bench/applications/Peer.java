@@ -6,7 +6,8 @@ import java.util.Locale;
 public enum Peer {
   DISTCC("distcc"),
   PARALLEL("GNU parallel"),
-  DASK("Dask");
+  DASK("Dask"),
+  SWAP("swap");
 
   private final String title;
 

@@ -51,6 +51,8 @@ public final class Preparation {
       case XSBENCH -> natives.xsbench();
       case LULESH -> natives.lulesh();
       case GRAPHICSMAGICK -> natives.graphicsMagick();
+      case QUICKSORT, KMEANS, PANDAS, PAGERANK ->
+          throw new IllegalArgumentException("scifs-bench memory prepares " + application.label());
       case SUNFLOW -> sunflow(size);
       case BBMAP -> bbmap(size);
       case TRIMMOMATIC -> trimmomatic(size);
