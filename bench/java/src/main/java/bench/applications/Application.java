@@ -2,7 +2,6 @@ package bench.applications;
 
 import static bench.applications.Kind.JAVA;
 import static bench.applications.Kind.MEMORY;
-import static bench.applications.Kind.OPENMP;
 import static bench.applications.Kind.PROCESSES;
 import static bench.applications.Kind.THREADS;
 
@@ -31,14 +30,14 @@ public enum Application {
   POVRAY("POV-Ray", THREADS, Output.files("image.ppm").exceptLinesStartingWith("# Render Date")),
   /** An aligner of DNA reads. The PG header repeats the command line. */
   BWA("BWA", THREADS, Output.files(Output.STDOUT).exceptLinesStartingWith("@PG")),
-  /** An aligner of proteins. */
-  MUSCLE("MUSCLE", OPENMP, Output.files("aligned.fa")),
-  /** The kernel of a simulation of neutron transport. */
-  XSBENCH("XSBench", OPENMP, Output.files(Output.STDOUT).onlyLinesContaining("checksum")),
-  /** A simulation of a shock wave. */
-  LULESH("LULESH", OPENMP, Output.files(Output.STDOUT).onlyLinesContaining("Origin Energy")),
-  /** A toolkit for images, which applies four filters. */
-  GRAPHICSMAGICK("GraphicsMagick", OPENMP, Output.files("filtered.ppm")),
+  /** An aligner of proteins. It uses OpenMP. */
+  MUSCLE("MUSCLE", THREADS, Output.files("aligned.fa")),
+  /** The kernel of a simulation of neutron transport. It uses OpenMP. */
+  XSBENCH("XSBench", THREADS, Output.files(Output.STDOUT).onlyLinesContaining("checksum")),
+  /** A simulation of a shock wave. It uses OpenMP. */
+  LULESH("LULESH", THREADS, Output.files(Output.STDOUT).onlyLinesContaining("Origin Energy")),
+  /** A toolkit for images, which applies four filters. It uses OpenMP. */
+  GRAPHICSMAGICK("GraphicsMagick", THREADS, Output.files("filtered.ppm")),
   /** A sort of random keys in C++. This and the next three belong to {@code scifs-bench memory}. */
   QUICKSORT("quicksort", MEMORY, Output.files(Output.STDOUT)),
   /** A clustering of points with scikit-learn. */

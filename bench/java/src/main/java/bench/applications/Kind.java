@@ -3,8 +3,7 @@ package bench.applications;
 /** What an application has that SciFS can distribute. */
 public enum Kind {
   PROCESSES("Processes"),
-  THREADS("Threads"),
-  OPENMP("OpenMP"),
+  THREADS("Threads and OpenMP"),
   MEMORY("Memory"),
   JAVA("Java");
 
