@@ -89,15 +89,19 @@ pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
     bench::build_jar()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let chart = out.path().join("chart.svg");
-    // Each run must keep the bars of the earlier ones.
-    for application in ["xz", "muscle", "xargs"] {
+    // Each run must keep the bars of the earlier ones. The last four applications cover the four peers.
+    for applications in ["xz,muscle", "xargs,make,pool", "quicksort"] {
         let mut benchmark = bench::speed_up_command(&scifs_program());
-        benchmark.args(["applications", "--link", "lan", "--rounds", "1", "--only", application]);
+        benchmark.args(["applications", "--link", "lan", "--rounds", "1", "--only", applications]);
+        // So small a program would thrash if its daemon had to fit into the same cgroup.
+        benchmark.args(["--memory", "--size=48M", "--memory", "--limit=node"]);
         runner.check(benchmark.arg("--chart").arg(&chart))?;
     }
     let drawing = std::fs::read_to_string(&chart).context(|| format!("read {}", chart.display()))?;
-    if ![">xz<", ">MUSCLE<", ">xargs<"].iter().all(|title| drawing.contains(title)) {
-        runner.fail(&format!("the chart lacks an application:\n{drawing}"));
+    for title in ["xz", "MUSCLE", "xargs", "GNU parallel", "distcc", "Dask", "quicksort", "swap"] {
+        if !drawing.contains(&format!(">{title}<")) {
+            runner.fail(&format!("the chart lacks {title}:\n{drawing}"));
+        }
     }
     missing_program(runner, &chart)
 }

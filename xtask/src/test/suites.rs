@@ -240,8 +240,8 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/servers", Remainder, Busy, 80, Programs(jvm::servers)).about("Java servers under load"),
     suite("benchmarks", Remainder, Busy, 40, Rust(BENCHMARKS, rust::on_host))
         .about("the benchmarks, with tiny workloads"),
-    suite("speed-up", Remainder, Busy, 60, Programs(jvm::speed_up))
-        .about("the benchmark of applications compares their output and draws its chart"),
+    suite("speed-up", Remainder, Busy, 100, Programs(jvm::speed_up))
+        .about("the benchmark of applications runs their peers, compares their output and draws its chart"),
     suite("papers", Remainder, Busy, 200, Programs(jvm::papers))
         .about("the experiments of the papers give all of their figures"),
     suite("litmus/4", Remainder, Alone, 35, Programs(mounts::litmus_on_four))

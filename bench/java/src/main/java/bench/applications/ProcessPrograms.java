@@ -19,9 +19,9 @@ final class ProcessPrograms {
       VPATH = $(ROOT)/googletest/src $(ROOT)/googlemock/src
       CXXFLAGS = -O2 $(foreach part,googletest googlemock,-I$(ROOT)/$(part) -I$(ROOT)/$(part)/include)
       LONG = gtest gtest-death-test gmock-spec-builders gtest-port gmock-matchers gtest-printers
-      SHORT = gmock gmock-cardinalities gtest-filepath gtest-typed-test
-      short: $(SHORT:=.o)
-      long: $(LONG:=.o) short
+      LONG += gmock gmock-cardinalities gtest-filepath gtest-typed-test
+      short: gtest-filepath.o gtest-typed-test.o
+      long: $(LONG:=.o)
       """;
 
   private static final String COLLATZ =
