@@ -26,11 +26,13 @@ ControlPath $job_dir/ssh
 BatchMode yes
 END
     chmod a+r "$job_dir/known_hosts" "$job_dir/ssh_config"
+    # Only an sshd that runs as root insists on this empty directory.
+    [ "$uid" != 0 ] || mkdir -p /run/sshd
     # sshd detaches before it listens, but it writes its PID afterwards.
     user_on 1 mkfifo "$job_dir/sshd.pid"
     user_on 1 /usr/sbin/sshd -f /dev/null -p 2222 -h "$key" -E "$job_dir/sshd.log" \
-        -o "AuthorizedKeysFile $key.pub" -o "PidFile $job_dir/sshd.pid"
-    read -r -t 60 _ <>"$job_dir/sshd.pid" || refuse "sshd did not start: $(<"$job_dir/sshd.log")"
+        -o "AuthorizedKeysFile $key.pub" -o "PidFile $job_dir/sshd.pid" &&
+        read -r -t 60 _ <>"$job_dir/sshd.pid" || refuse "sshd did not start: $(<"$job_dir/sshd.log")"
     user_on 0 ssh -F "$job_dir/ssh_config" -M -N -f h1
     export PARALLEL_SSH="ssh -F $job_dir/ssh_config"
 }
