@@ -34,8 +34,8 @@ impl Wait {
 
 pub(crate) fn register_metrics(registry: &Registry) {
     let help = "Waits that ran out. The page Timed waits of the manual says what follows for each.";
-    let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &INODE];
-    let assumptions = [&CORRECTION, &TRUNCATION, &MOUNT_POINT];
+    let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &INODE, &TRUNCATION];
+    let assumptions = [&CORRECTION, &MOUNT_POINT];
     for wait in errors.into_iter().chain(assumptions) {
         registry.register_counter("scifs_waits_expired_total", help, &[("wait", wait.label)], &wait.expiries);
     }

@@ -83,6 +83,9 @@ impl KernelUpdates {
 }
 
 /// Calls `done` once the mappings of a file reach its present end. Does not block.
+///
+/// If that may be waiting for the truncation itself, `done` runs earlier. The file then counts as having short
+/// mappings, so that the truncation fails. The timeout therefore never decides whether a store is kept.
 fn extend_mappings(state: Arc<MountState>, file: Arc<File>, resizer: Resizer, done: Done) {
     let inode = file.inode();
     if !state.open_files.is_open(inode) {
@@ -93,19 +96,24 @@ fn extend_mappings(state: Arc<MountState>, file: Arc<File>, resizer: Resizer, do
         state.fast_path.on_resize(inode, file.size());
         let node = current_node_id(inode, &state.files);
         let done = Completion::new(done);
-        let mut may_deadlock = resizer == Resizer::Truncation;
+        let mut has_given_up = false;
         // The node that has resized the file reports an error if this takes too long.
         while inodes.reach_within(node, goal, TRUNCATION_PATIENCE).is_err() && state.open_files.is_open(inode)
         {
             // No dirty page can leave a node during its truncation, and the local kernel may be waiting for
             // one.
-            let awaits_page = state.truncations.is_running(inode)
+            let is_mapped = inodes.table.with(node, |record| record.belief.is_mapped()) == Some(true);
+            let awaits_page = is_mapped && state.truncations.is_running(inode)
                 || state.page_cache.prefills.has_read_older_than(inode, TRUNCATION_PATIENCE);
-            if may_deadlock && awaits_page {
-                may_deadlock = false;
+            if resizer == Resizer::Truncation && awaits_page && !has_given_up {
+                has_given_up = true;
                 expiry::TRUNCATION.count();
+                state.short_mappings.insert(inode);
                 done.run();
             }
+        }
+        if has_given_up {
+            state.short_mappings.remove(inode);
         }
         done.run();
     });

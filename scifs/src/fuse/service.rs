@@ -99,6 +99,10 @@ impl Frontend for FuseService {
         self.state.open_files.is_open(inode)
     }
 
+    fn has_short_mappings(&self, inode: Inode) -> bool {
+        self.state.short_mappings.contains(inode)
+    }
+
     fn merge_local_changes(&self, attr: &mut Attr) {
         self.state.publisher.attrs.merge(attr);
         if let Some(written) = self.state.mtimes.get(attr.inode) {
@@ -145,6 +149,7 @@ impl Frontend for FuseService {
         self.state.inodes.table.update(INodeNo(inode), |record| record.forget(u64::MAX));
         self.state.mtimes.forget(inode);
         self.state.mtimes.closes.forget(inode);
+        self.state.unconfirmed_growths.forget_file(inode);
         if let Ok(locks) = services.locks() {
             control::forget_claims(&self.state, locks, inode);
         }

@@ -13,6 +13,15 @@ use super::wire::Barrier;
 
 const OPERATION: &str = "wait for all members to apply a change";
 
+/// What the other members report about the file of a barrier.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteUse {
+    /// One of them has the file open, or is opening it based on its state before the barrier's index.
+    pub is_open: bool,
+    /// On one of them, mappings do not reach the end that a truncation has set.
+    pub has_short_mappings: bool,
+}
+
 impl NamespaceClient {
     /// Blocks until every other contributor has applied the log up to `index` and completed that entry's
     /// events, or has left the cluster.
@@ -30,12 +39,11 @@ impl NamespaceClient {
 
     /// Returns whether another member has `inode` open. The local replica must be up to date. Blocks.
     pub fn is_open_elsewhere(&self, inode: Inode) -> Result<bool, NamespaceError> {
-        self.barrier_for_file(0, inode)
+        Ok(self.barrier_for_file(0, inode)?.is_open)
     }
 
-    /// Runs a barrier that includes the clients which have declared `inode`. Returns whether another member has
-    /// it open, or is opening it based on its state before `index`.
-    pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<bool, NamespaceError> {
+    /// Runs a barrier that includes the clients which have declared `inode`.
+    pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<RemoteUse, NamespaceError> {
         // A declaration that the local replica lacks follows `index`, so its client applies that entry first.
         debug_assert!(self.read(|namespace| namespace.applied() >= index));
         let is_concerned =
@@ -47,7 +55,7 @@ impl NamespaceClient {
         &self,
         request: Barrier,
         includes: impl Fn(&Member) -> bool,
-    ) -> Result<bool, NamespaceError> {
+    ) -> Result<RemoteUse, NamespaceError> {
         let started = Instant::now();
         let local_id = self.rpc().fabric().id();
         let view = self.cluster(OPERATION)?.view();
@@ -65,7 +73,10 @@ impl NamespaceClient {
             let waited_ms = started.elapsed().as_millis() as u64;
             return Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error });
         }
-        Ok(acks.values().flatten().any(|ack| ack.is_open))
+        Ok(RemoteUse {
+            is_open: acks.values().flatten().any(|ack| ack.is_open),
+            has_short_mappings: acks.values().flatten().any(|ack| ack.has_short_mappings),
+        })
     }
 }
 

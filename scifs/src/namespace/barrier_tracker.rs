@@ -72,7 +72,7 @@ impl BarrierTracker {
     }
 
     /// Replies to completed and abandoned barriers. Must not be called under the cluster lock.
-    pub(super) fn reply_ready(&self, is_open: impl Fn(Inode) -> bool) {
+    pub(super) fn reply_ready(&self, ack_for: impl Fn(Inode) -> BarrierAck) {
         let mut state = self.state.lock();
         if state.waiting.is_empty() {
             return;
@@ -87,7 +87,7 @@ impl BarrierTracker {
         }
         drop(state);
         for (barrier, responder) in ready {
-            responder.reply(&BarrierAck { is_open: is_open(barrier.inode) });
+            responder.reply(&ack_for(barrier.inode));
         }
     }
 

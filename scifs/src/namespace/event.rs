@@ -74,6 +74,12 @@ pub trait Observer: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the event of a truncation was completed before the file's mappings had reached the new
+    /// end, and they still have not.
+    fn has_short_mappings(&self, _inode: Inode) -> bool {
+        false
+    }
+
     /// Reports the replica's estimated heap memory after a change. Calls are not concurrent.
     fn set_heap_bytes(&self, _bytes: usize) {}
 

@@ -51,6 +51,7 @@ mod witnesses;
 mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, Permissions, ROOT, Rollback, Time, pages};
+pub use barrier::RemoteUse;
 pub use change::{Change, ChangeKind, Component, InodePath, Paths};
 pub use checkpoints::Checkpoints;
 pub use client::NamespaceClient;

@@ -15,7 +15,7 @@ use super::event::{Event, EventStatus, Observer};
 use super::leases::Fact;
 use super::query::QueryResult;
 use super::state::{ApplyResult, Namespace};
-use super::wire::encode_outcome;
+use super::wire::{BarrierAck, encode_outcome};
 use crate::peers::NodeView;
 
 /// State shared by a node's replica and client.
@@ -46,7 +46,10 @@ impl Shared {
     }
 
     pub(super) fn reply_to_barriers(&self) {
-        self.barriers.reply_ready(|inode| self.observer.is_open(inode));
+        self.barriers.reply_ready(|inode| BarrierAck {
+            is_open: self.observer.is_open(inode),
+            has_short_mappings: self.observer.has_short_mappings(inode),
+        });
     }
 
     /// Merges this node's unreported writes into a query result that reflects the log up to `index`.

@@ -41,6 +41,8 @@ pub(super) struct Barrier {
 pub(super) struct BarrierAck {
     /// Whether the member has the inode open.
     pub(super) is_open: bool,
+    /// The member has completed the event of a truncation, although its mappings do not reach the new end.
+    pub(super) has_short_mappings: bool,
 }
 
 /// Asks the holder of a size delegation to report the size and return the delegation. It replies once its

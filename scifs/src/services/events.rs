@@ -166,6 +166,10 @@ impl Observer for NamespaceObserver {
         self.frontend.upgrade().is_some_and(|frontend| frontend.is_open(inode))
     }
 
+    fn has_short_mappings(&self, inode: Inode) -> bool {
+        self.frontend.upgrade().is_some_and(|frontend| frontend.has_short_mappings(inode))
+    }
+
     fn set_heap_bytes(&self, bytes: usize) {
         // The contributors decide how far the namespace grows, and a client must still have room for pages.
         if !self.files.is_client() {

@@ -51,6 +51,11 @@ pub trait Frontend: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether `on_resize` has called `done` for a file whose mappings still do not reach the new end.
+    fn has_short_mappings(&self, _inode: Inode) -> bool {
+        false
+    }
+
     /// Adds the unpublished times and permissions of a file to its attributes.
     fn merge_local_changes(&self, _attr: &mut Attr) {}
 

@@ -53,7 +53,7 @@ use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
 /// Increment this with every change to a `WIRE.md`.
-pub const PROTOCOL_VERSION: u16 = 30;
+pub const PROTOCOL_VERSION: u16 = 31;
 
 /// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {

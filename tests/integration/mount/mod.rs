@@ -24,6 +24,7 @@ mod prefill;
 mod replicas;
 mod resize;
 mod rollback;
+mod short_mappings;
 mod single_node;
 mod small_host;
 mod spill;

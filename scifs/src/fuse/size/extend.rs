@@ -114,7 +114,7 @@ pub(crate) fn to_size(
             eof::prepare_hole(services, &file, info.attr.size, timeout)?;
         }
         let index = commit_size(services, &file, info.attr.size, size, None)?;
-        Ok(Resized { value: (), index })
+        Ok(Resized { value: (), index, refuses_short_mappings: false })
     };
     Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, services);
 }
@@ -181,7 +181,7 @@ fn attempt_write(
     {
         tracing::warn!(inode = handle.inode, %errno, "failed to roll back a partial write beyond EOF");
     }
-    Ok(Resized { value: data.len(), index: committed? })
+    Ok(Resized { value: data.len(), index: committed?, refuses_short_mappings: false })
 }
 
 fn write_data(

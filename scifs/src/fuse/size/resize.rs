@@ -44,6 +44,9 @@ pub(super) struct Resized<T> {
     pub(super) value: T,
     /// If the size has changed, the log index that all nodes must apply before the reply.
     pub(super) index: Option<u64>,
+    /// The change fails with EINTR if another node reports that its mappings do not reach the new end. Only a
+    /// truncation needs this, because nodes never complete the event of a write early.
+    pub(super) refuses_short_mappings: bool,
 }
 
 pub(super) type AttemptResult<T> = Result<Resized<T>, AttemptError>;
@@ -108,15 +111,22 @@ impl<T: Send + 'static> Resize<T> {
         let patience = services.pager.patience();
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
         match result {
-            Ok(Resized { value, index: None }) => self.finish(state, Ok(value)),
-            Ok(Resized { value, index: Some(index) }) => state.defer(Pool::Resized, move |state| {
-                // Wait until every node has dropped the truncated pages and extended its mappings.
-                let applied = services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
-                if let Ok(is_open_elsewhere) = applied {
-                    state.publisher.accept_delegation(&services, self.inode, is_open_elsewhere);
-                }
-                self.finish(state, applied.map(|_| value));
-            }),
+            Ok(Resized { value, index: None, .. }) => self.finish(state, Ok(value)),
+            Ok(Resized { value, index: Some(index), refuses_short_mappings }) => {
+                state.defer(Pool::Resized, move |state| {
+                    // Wait until every node has dropped the truncated pages and extended its mappings.
+                    let applied =
+                        services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
+                    if let Ok(remote) = applied {
+                        state.publisher.accept_delegation(&services, self.inode, remote.is_open);
+                    }
+                    let result = match applied {
+                        Ok(remote) if remote.has_short_mappings && refuses_short_mappings => Err(Errno::INTR),
+                        _ => applied.map(|_| value),
+                    };
+                    self.finish(state, result);
+                })
+            }
             Err(AttemptError::Failed(errno)) => self.finish(state, Err(errno)),
             Err(AttemptError::Stalled(_)) if self.started.elapsed() > patience.for_members() => {
                 self.finish(state, Err(Errno::IO));

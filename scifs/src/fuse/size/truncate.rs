@@ -15,7 +15,7 @@ use super::resize::{AttemptError, AttemptResult, Resize, Resized};
 use crate::fuse::convert::{PAGE, current_node_id, inode_of};
 use crate::fuse::inodes::Goal;
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{MountState, Pool};
+use crate::fuse::state::{Growth, MountState, Pool};
 use crate::namespace::{Attr, AttrChanges, Inode};
 use crate::pager::File;
 use crate::services::Services;
@@ -56,7 +56,12 @@ pub(crate) fn truncate(
     let pause = state.page_cache.prefills.pause(inode);
     let shared = Arc::clone(state);
     let request = reply.id();
-    let finish = move |state: &Arc<MountState>, result| {
+    let size = changes().size.expect("a truncation has a size");
+    let growth = Growth { inode, thread: reply.request().thread, size };
+    let finish = move |state: &Arc<MountState>, result: Result<Attr, Errno>| {
+        if !matches!(result, Err(Errno::INTR)) {
+            state.unconfirmed_growths.remove(growth);
+        }
         if complete(state, node, result, reply) == KernelView::Outdated {
             // This may wait for the reply to the file's next truncation, which needs the present pool.
             state.defer(Pool::Invalidate, move |state| {
@@ -68,7 +73,7 @@ pub(crate) fn truncate(
     let resize = Resize::new(
         inode,
         request,
-        move |state, services, timeout| attempt(state, services, inode, changes(), timeout),
+        move |state, services, timeout| attempt(state, services, growth, changes(), timeout),
         move |_, result| match result {
             Ok(Truncated { attr, has_cut_page: true }) => {
                 zero_cut_page(&shared, attr, request, move |state| finish(state, Ok(attr)));
@@ -112,13 +117,21 @@ fn submit<T: Send + 'static>(state: &Arc<MountState>, resize: Resize<T>) {
 fn attempt(
     state: &MountState,
     services: &Services,
-    inode: Inode,
+    growth: Growth,
     changes: AttrChanges,
     timeout: Duration,
 ) -> AttemptResult<Truncated> {
-    let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..changes.size.unwrap_or(eof))?;
+    let Growth { inode, size: new, .. } = growth;
+    let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..new)?;
     let old = info.attr.size;
-    let new = changes.size.unwrap_or(info.attr.size);
+    if new < old && state.unconfirmed_growths.contains(growth) {
+        tracing::warn!(
+            inode,
+            "refused to repeat an interrupted truncation, which would cut off what has been added since; check \
+             the size of the file, and truncate it again if that is intended"
+        );
+        return Err(Errno::IO.into());
+    }
     if new > old {
         zero_tail(state, services, &file, old, timeout)?;
         eof::reset_lost_pages(services, &file, old)?;
@@ -126,9 +139,15 @@ fn attempt(
     // The command sets the modification time, superseding that of earlier writes.
     state.mtimes.forget(inode);
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
+    if new > old {
+        state.unconfirmed_growths.insert(growth);
+    }
     services.metadata.refresh_local(inode)?;
     let has_cut_page = new < old && !new.is_multiple_of(PAGE);
-    Ok(Resized { value: Truncated { attr, has_cut_page }, index: Some(index) })
+    // A truncation that shrinks or empties the file promises no new bytes. One that keeps the size does,
+    // because it may repeat one that has failed.
+    let refuses_short_mappings = new >= old && new > 0;
+    Ok(Resized { value: Truncated { attr, has_cut_page }, index: Some(index), refuses_short_mappings })
 }
 
 /// Zeroes the daemon's frame from `eof` on. The page cannot be revoked from the local page cache now.
@@ -167,7 +186,7 @@ fn zero_cut_page(
                 zero_tail(state, services, &file, info.attr.size, timeout)
             })?;
         }
-        Ok(Resized { value: (), index: None })
+        Ok(Resized { value: (), index: None, refuses_short_mappings: false })
     };
     let shared = Arc::clone(state);
     let complete = move |_: &MountState, result: Result<(), Errno>| {

@@ -6,6 +6,7 @@ mod control_files;
 mod deferred_attrs;
 mod delegations;
 mod fencing;
+mod growths;
 mod handles;
 mod kernel_inodes;
 mod local_model;
@@ -30,6 +31,8 @@ use thiserror::Error;
 use self::arrivals::Arrivals;
 use self::control_files::ControlFiles;
 use self::delegations::Delegations;
+pub(super) use self::growths::Growth;
+use self::growths::{ShortMappings, UnconfirmedGrowths};
 pub(super) use self::handles::Handle;
 use self::handles::Handles;
 use self::kernel_inodes::KernelInodes;
@@ -115,6 +118,8 @@ pub(super) struct MountState {
     pub(super) page_cache: Arc<PageCache>,
     pub(super) fast_path: Arc<Vm>,
     pub(super) truncations: Truncations,
+    pub(super) short_mappings: ShortMappings,
+    pub(super) unconfirmed_growths: UnconfirmedGrowths,
 
     // What the namespace has yet to learn about their writes.
     pub(super) mtimes: Arc<Mtimes>,
@@ -168,6 +173,8 @@ impl MountState {
             page_cache,
             fast_path,
             truncations: Truncations::default(),
+            short_mappings: ShortMappings::default(),
+            unconfirmed_growths: UnconfirmedGrowths::default(),
             publisher: Publisher::new(&node.files, &mtimes, &delegations),
             mtimes,
             delegations,

@@ -343,7 +343,7 @@ fn encodings_match_golden_bytes() {
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
     assert_eq!(bytes_of(&Barrier { index: 4, inode: 5 }), [4, 5]);
-    assert_eq!(bytes_of(&BarrierAck { is_open: true }), [1]);
+    assert_eq!(bytes_of(&BarrierAck { is_open: true, has_short_mappings: false }), [1, 0]);
     assert_eq!(bytes_of(&RecallSize { inode: 5 }), [5]);
     assert_eq!([QueryRequest::KIND, Barrier::KIND, RecallSize::KIND], [272, 274, 276]);
 }
