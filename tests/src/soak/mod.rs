@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::value_parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use scifs_harness::{Cluster, Sandbox, binary, run_within};
+use scifs_harness::{Cluster, MemoryGroup, Sandbox, binary, run_within};
 use serde::Serialize;
 
 use crate::chaos::Result;
@@ -22,6 +22,8 @@ use workload::{HANG_TIMEOUT, Workload};
 
 /// The directory on the mounts in which the scripts keep their files.
 const WORK_DIR: &str = "soak";
+/// The limit of the control group in which `far-memory.sh` runs a program that is larger.
+const SMALL_GROUP_BYTES: u64 = 112 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An idle daemon takes up to 20 s to drop its caches, end its spare threads and return their memory. An
 /// earlier measurement after the warm-up would be far too high, and would hide a leak.
@@ -74,6 +76,7 @@ pub fn run(options: &Options) -> Result<Report> {
     let mut soak = Soak {
         workloads: Workload::all(),
         cluster: start_cluster(options)?,
+        small_group: MemoryGroup::create(SMALL_GROUP_BYTES)?,
         abort,
         progress: ProgressBar::new(u64::from(options.minutes) * 60).with_style(style),
         report: Report::default(),
@@ -97,8 +100,9 @@ fn start_cluster(options: &Options) -> Result<Cluster> {
 }
 
 struct Soak {
-    workloads: [Workload; 6],
+    workloads: [Workload; 8],
     cluster: Cluster,
+    small_group: MemoryGroup,
     abort: Abort,
     progress: ProgressBar,
     report: Report,
@@ -131,7 +135,7 @@ impl Soak {
         let start = Instant::now();
         let position = self.progress.position();
         for workload in &mut self.workloads {
-            workload.start_round(&self.cluster)?;
+            workload.start_round(&self.cluster, &self.small_group)?;
         }
         while !self.workloads.iter().all(Workload::is_idle) {
             self.abort.sleep(POLL_INTERVAL)?;
@@ -141,7 +145,7 @@ impl Soak {
                 // However short the warm-up is, every node must have had every role in it.
                 let is_warm = workload.rounds_passed >= self.cluster.nodes().len();
                 if workload.is_idle() && (start.elapsed() < period || !is_warm) {
-                    workload.start_round(&self.cluster)?;
+                    workload.start_round(&self.cluster, &self.small_group)?;
                 }
                 counts.push(format!("{} {}", workload.name, workload.rounds_passed));
             }

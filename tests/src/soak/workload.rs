@@ -6,7 +6,7 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use scifs_harness::Cluster;
+use scifs_harness::{Cluster, MemoryGroup};
 
 use crate::chaos::Result;
 
@@ -28,19 +28,16 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn all() -> [Self; 6] {
-        ["java", "openmp", "threads", "postgres", "files", "outages"].map(|name| Self {
-            name,
-            rounds_passed: 0,
-            round: None,
-        })
+    pub(super) fn all() -> [Self; 8] {
+        let names = ["java", "openmp", "threads", "processes", "far-memory", "postgres", "files", "outages"];
+        names.map(|name| Self { name, rounds_passed: 0, round: None })
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.round.is_none()
     }
 
-    pub(super) fn start_round(&mut self, cluster: &Cluster) -> Result {
+    pub(super) fn start_round(&mut self, cluster: &Cluster, small_group: &MemoryGroup) -> Result {
         let sandbox = cluster.sandbox();
         let dir = sandbox.dir.join(self.name);
         fs::create_dir_all(&dir)?;
@@ -52,6 +49,7 @@ impl Workload {
         for offset in 0..nodes {
             bash.arg(cluster.mountpoint((self.rounds_passed + offset) % nodes));
         }
+        bash.env("SMALL_CGROUP", small_group.directory());
         bash.current_dir(dir).stdout(log.try_clone()?).stderr(log).process_group(0);
         let shell = bash.spawn().map_err(|error| format!("cannot run bash: {error}"))?;
         self.round = Some(Round { shell, start: Instant::now() });

@@ -134,6 +134,7 @@ impl Capability {
             Self::Soak => &[
                 CC,
                 LIBC,
+                MAKE,
                 UNSHARE,
                 XZ,
                 ZSTD,

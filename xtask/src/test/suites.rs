@@ -257,7 +257,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
     suite("soak", Remainder, Busy, 300, Programs(soak::soak))
-        .about("Java, OpenMP, xz, PostgreSQL and file work on one cluster leak nothing"),
+        .about("Java, OpenMP, xz, make, far memory, PostgreSQL and file work on one cluster leak nothing"),
     suite("python/benchmarks", Remainder, Light, 25, Programs(python::benchmarks))
         .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
