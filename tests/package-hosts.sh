@@ -16,10 +16,33 @@ as_user() {
         env --chdir=/home/ordinary SCIFS_VIOLATION_LOG=/run/violations sh -euxc "$1"
 }
 
-# Usage: run_jobs INSTALLATION
-# The argument is a script that puts `scifs` on the user's path.
+# There is a recipe for each CPU of both hosts. A recipe sees only the first host wherever it runs, so the profile
+# has to tell where it ran. On a busy machine, SciFS may rightly keep all of them there, so the build is repeated.
+spread_make='
+    cp /tmp/primes.mk Makefile
+    export PARTS=$((2 * $(nproc)))
+    check_counts() { test "$(cat *.count | grep -cx 25997)" = $PARTS; }
+    has_computed_on_bob() { grep "^On other ranks: " profile | grep -v " 0.00 s of CPU time"; }
+    for attempt in 1 2 3 4 5; do
+        make clean
+        scifs spread --hosts bob --profile -- make -j$PARTS 2> profile || { cat profile; exit 1; }
+        check_counts
+        if has_computed_on_bob; then break; fi
+    done
+    cat profile
+    has_computed_on_bob'
+
+compare_make='
+    scifs spread --hosts bob --compare -- sh -c "make clean && make -j$PARTS" < /dev/null 2> times ||
+        { cat times; exit 1; }
+    check_counts
+    tail -n 1 times | grep -Ex "scifs: without SciFS [0-9.]+ s, with SciFS [0-9.]+ s: the speed-up is [0-9.]+"'
+
+# Usage: run_jobs INSTALLATION [MORE]
+# The first argument is a script that puts `scifs` on the user's path. The second runs after the jobs.
 run_jobs() {
-    rm -rf "${roots[1]}/home/ordinary/.cache"
+    # Nothing of the previous installation may supply what this one lacks.
+    rm -rf "${roots[0]}"/home/ordinary/{*,.cache} "${roots[1]}/home/ordinary/.cache"
     as_user "$1"'
         scifs doctor --hosts bob
         scifs spread --hosts bob -- nproc > output
@@ -27,7 +50,9 @@ run_jobs() {
         scifs spread --hosts bob --distribute remote-threads -- xz -T2 -c /tmp/primes.c > primes.c.xz
         xz -dc primes.c.xz | cmp /tmp/primes.c -
         scifs java --hosts bob -cp /tmp Primes > output
-        grep -x "148933 primes, found by 2 JVMs" output'
+        grep -x "148933 primes, found by 2 JVMs" output
+        '"$spread_make
+        ${2-}"
 }
 
 for host in 0 1; do
@@ -41,13 +66,16 @@ as_user '
     ssh -o ConnectionAttempts=60 bob "! command -v scifs"'
 
 run_jobs '
+    cp /tmp/scifs-*-linux-*.tar.gz /tmp/SHA256SUMS .
+    sha256sum --check --ignore-missing SHA256SUMS
     mkdir ~/scifs
-    tar -xf /tmp/scifs-*-linux-*.tar.gz -C ~/scifs --strip-components=1
-    export PATH=~/scifs/bin:$PATH'
+    tar -xf scifs-*-linux-*.tar.gz -C ~/scifs --strip-components=1
+    export PATH=~/scifs/bin:$PATH
+    scifs doctor' "$compare_make"
 
 run_jobs "
-    $python -m venv venv
-    . venv/bin/activate
+    $python -m venv ~/venv
+    . ~/venv/bin/activate
     pip install --no-compile --no-index --find-links /tmp /tmp/scifs-*.whl"
 
 as_root 0 'apt-get install --yes --no-install-recommends /tmp/scifs_*.deb'

@@ -30,7 +30,7 @@ mknod -m 666 "$root/dev/fuse" c 10 229
 mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1 }' /proc/misc)"
 examples=$(dirname "$0")/../examples
 cp "$packages"/* "$examples/readme/counter.c" "$examples/openmp/primes.c" "$root/tmp"
-cp "$(dirname "$0")/tarball.sh" "$root/tmp"
+cp "$(dirname "$0")/tarball.sh" "$(dirname "$0")/primes.mk" "$root/tmp"
 cp "$wheels"/numpy-*.whl "$root/tmp"
 # If the interpreter is Debian's, the root installs its package. Any other is copied to where it expects to be.
 python_prefix=${python%/bin/*}
@@ -101,13 +101,13 @@ test ! -e /usr/lib/scifs
 
 # The tarball comes last, when no other installation can supply what it lacks.
 useradd --create-home ordinary
-chmod a+r Primes.class *.c *.tar.gz tarball.sh
+chmod a+r Primes.class *.c *.tar.gz tarball.sh primes.mk SHA256SUMS
 runuser -u ordinary -- sh -x tarball.sh /tmp
 
 # This policy keeps sshd from starting in the network of this machine.
 printf "#!/bin/sh\nexit 101\n" > /usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
-install openssh-client openssh-server xz-utils
+install make openssh-client openssh-server xz-utils
 cd /home/ordinary
 rm -rf ./* .cache
 runuser -u ordinary -- mkdir .ssh

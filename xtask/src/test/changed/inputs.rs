@@ -37,7 +37,8 @@ const GUEST: Part = &["tests/guest"];
 const HOSTS: Part = &["tests/hosts"];
 const WHEEL: Part = &["tests/wheel"];
 const CONTAINERS: Part = &["tests/containers"];
-const INSTALLATION_TESTS: Part = &["tests/package.sh", "tests/package-hosts.sh", "tests/tarball.sh"];
+const INSTALLATION_TESTS: Part =
+    &["tests/package.sh", "tests/package-hosts.sh", "tests/primes.mk", "tests/tarball.sh"];
 
 /// The parts that suites use. As on the command line, `vm` stands for every `vm/...`.
 const USES: &[(&[&str], &[Part])] = &[
