@@ -1,8 +1,10 @@
 //! Tests against what each release has written and said, as recorded by `releases/record.sh`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success};
@@ -96,6 +98,61 @@ fn a_cluster_continues_with_the_files_heaps_and_jobs_of_every_release() {
         assert_eq!(sandbox.ok(&["run", "--state", &job, "--job", "recorded", "--", "cat", &step]), "saved\n");
         // This fails unless both images can be updated.
         sandbox.ok(&["shutdown", "a"]);
+    }
+}
+
+/// What an upgrade must keep of a file.
+#[derive(PartialEq, Eq)]
+struct Kept {
+    mode: u32,
+    owner: (u32, u32),
+    /// The data of a regular file, or the target of a symbolic link.
+    contents: Vec<u8>,
+}
+
+/// Reads everything below a mountpoint, by relative path.
+fn read_tree(mountpoint: &str) -> BTreeMap<PathBuf, Kept> {
+    let mut tree = BTreeMap::new();
+    let mut directories = vec![PathBuf::from(mountpoint)];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).unwrap() {
+            let path = entry.unwrap().path();
+            let metadata = fs::symlink_metadata(&path).unwrap();
+            let mut contents = Vec::new();
+            if metadata.is_dir() {
+                directories.push(path.clone());
+            } else if metadata.is_file() {
+                contents = fs::read(&path).unwrap();
+            } else if metadata.is_symlink() {
+                contents = fs::read_link(&path).unwrap().into_os_string().into_encoded_bytes();
+            }
+            let kept = Kept { mode: metadata.mode(), owner: (metadata.uid(), metadata.gid()), contents };
+            tree.insert(path.strip_prefix(mountpoint).unwrap().to_owned(), kept);
+        }
+    }
+    tree
+}
+
+#[test]
+fn both_nodes_have_all_files_of_every_release_and_save_them_again() {
+    // `record.sh` has made these. The tests that run the heaps and the job show that their data is right.
+    let recorded = ["c.heap", "dir", "dir/text", "fifo", "java.heap", "job", "link", "reserved", "symlink"];
+    for release in RELEASES {
+        let sandbox = Sandbox::new("upgrade-tree");
+        unpack(&sandbox, release);
+        let first = sandbox.mount("b", &state_in(&sandbox, "newer"));
+        let second = sandbox.join("a", "b", &state_in(&sandbox, "older"));
+        let tree = read_tree(&first);
+        let outside_job = tree.keys().filter(|path| !path.parent().unwrap().starts_with("job"));
+        assert_eq!(outside_job.map(|path| path.to_str().unwrap()).collect::<Vec<_>>(), recorded);
+        assert_eq!(tree[Path::new("job/step")].contents, b"unsaved\n");
+        assert_eq!(tree[Path::new("reserved")].contents, [0; 8192]);
+        assert!(read_tree(&second) == tree, "the second node has other files");
+
+        // The directory that was behind must now be enough to bring everything back.
+        sandbox.ok(&["shutdown", "a"]);
+        let restarted = sandbox.mount("a", &state_in(&sandbox, "older"));
+        assert!(read_tree(&restarted) == tree, "a restart has changed the files");
     }
 }
 
