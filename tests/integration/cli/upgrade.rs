@@ -11,7 +11,7 @@ use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success};
 
 use super::heap::build;
 
-pub(super) const RELEASES: [&str; 3] = ["0.1", "0.2", "0.3"];
+pub(super) const RELEASES: [&str; 4] = ["0.1", "0.2", "0.3", "0.4"];
 const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 
 /// Puts the recording of a release into the sandbox.
