@@ -9,6 +9,7 @@ import java.util.SplittableRandom;
 
 /** Libra's experiment: a remote worker reads a file of rank 0 with buffers of 1 to 64 KiB. */
 public final class SmallReads {
+  private static final int WARM_UP_MILLIS = 1500;
   private static final int MILLIS = 500;
   private static final int FILE_BYTES = 16 << 20;
 
@@ -38,9 +39,11 @@ public final class SmallReads {
             Case.forward(64),
             new Case("read of 1 KiB backwards", 1 << 10, BACKWARD_BYTES, SmallReads::backward));
     try (RemoteWorkers reader = new RemoteWorkers(1)) {
+      // The first case would otherwise pay for compiling what all of them use.
+      reader.run(() -> timeOfPass(path, cases.get(0), WARM_UP_MILLIS));
       for (Case next : cases) {
         long checksum = reader.run(() -> checksum(path, next));
-        double nanos = reader.run(() -> timeOfPass(path, next));
+        double nanos = reader.run(() -> timeOfPass(path, next, MILLIS));
         int reads = next.passBytes() / next.bufferBytes();
         new Result(next.name(), nanos / reads, checksum, reader.processes()).print();
       }
@@ -59,10 +62,10 @@ public final class SmallReads {
     }
   }
 
-  private static long timeOfPass(String path, Case next) throws Exception {
+  private static long timeOfPass(String path, Case next, int millis) throws Exception {
     byte[] buffer = new byte[next.bufferBytes()];
     try (RandomAccessFile file = new RandomAccessFile(path, "r")) {
-      return (long) Timing.steadyState(MILLIS, () -> next.pass().read(file, buffer));
+      return (long) Timing.steadyState(millis, () -> next.pass().read(file, buffer));
     }
   }
 
