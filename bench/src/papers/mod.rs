@@ -58,6 +58,7 @@ fn measure(options: &Options, testbed: &Testbed, experiment: &Experiment) -> Res
         Benchmark::Java(name) => {
             let mut command = Command::new("java");
             command.arg("-jar").arg(&options.jar).arg(name);
+            command.env("SCIFS_BENCH_EFFORT", options.common.effort.to_string());
             command
         }
     };

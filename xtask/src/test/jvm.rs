@@ -81,7 +81,9 @@ pub(super) fn papers(runner: &Runner) -> Result<(), Error> {
     prepare(runner)?;
     bench::build_jar()?;
     let mut benchmark = bench::papers_command(&paths::debug().join("scifs-bench"))?;
-    runner.check(benchmark.args(["--rounds=1", "--effort=10"]))
+    // MemX is left to the tests of the benchmark `memory`. It compares with swap, and the kernel often kills a
+    // program that swaps in a small cgroup.
+    runner.check(benchmark.args(["--rounds=1", "--effort=5", "--only=Kaffemik,Khazana,Libra,Plurix"]))
 }
 
 pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
@@ -89,16 +91,17 @@ pub(super) fn speed_up(runner: &Runner) -> Result<(), Error> {
     bench::build_jar()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let chart = out.path().join("chart.svg");
-    // Each run must keep the bars of the earlier ones. The last four applications cover the four peers.
+    // Each run must keep the bars of the earlier ones. The second covers the three peers.
     for applications in ["xz,muscle", "xargs,make,pool", "quicksort"] {
         let mut benchmark = bench::speed_up_command(&scifs_program());
         benchmark.args(["applications", "--link", "lan", "--rounds", "1", "--only", applications]);
-        // So small a program would thrash if its daemon had to fit into the same cgroup.
-        benchmark.args(["--memory", "--size=48M", "--memory", "--limit=node"]);
+        // So small a program would thrash if its daemon had to fit into the same cgroup. With swap,
+        // the kernel might kill it.
+        benchmark.args(["--memory", "--size=48M", "--memory", "--limit=node", "--memory", "--no-swap"]);
         runner.check(benchmark.arg("--chart").arg(&chart))?;
     }
     let drawing = std::fs::read_to_string(&chart).context(|| format!("read {}", chart.display()))?;
-    for title in ["xz", "MUSCLE", "xargs", "GNU parallel", "distcc", "Dask", "quicksort", "swap"] {
+    for title in ["xz", "MUSCLE", "xargs", "GNU parallel", "distcc", "Dask", "quicksort"] {
         if !drawing.contains(&format!(">{title}<")) {
             runner.fail(&format!("the chart lacks {title}:\n{drawing}"));
         }

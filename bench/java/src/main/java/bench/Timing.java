@@ -11,6 +11,10 @@ final class Timing {
 
   private static final int MIN_REPETITIONS = 3;
 
+  /** Scales the time of a steady state. A variable reaches every JVM of a benchmark. */
+  private static final long EFFORT_PERCENT =
+      Long.parseLong(System.getenv().getOrDefault("SCIFS_BENCH_EFFORT", "100"));
+
   private Timing() {}
 
   static double nanos(Operation operation) throws Exception {
@@ -27,7 +31,7 @@ final class Timing {
 
   private static List<Double> repeat(int millis, Operation operation) throws Exception {
     List<Double> times = new ArrayList<>();
-    long deadline = System.nanoTime() + millis * 1_000_000L;
+    long deadline = System.nanoTime() + millis * 1_000_000L * EFFORT_PERCENT / 100;
     while (times.size() < MIN_REPETITIONS || System.nanoTime() < deadline) {
       times.add(nanos(operation));
     }
