@@ -206,16 +206,16 @@ static void table_of_a_parent_on_rank_0(void) {
 
 static void table_of_a_parent_that_is_away(void) { after_departure(let_children_read_a_table); }
 
-static void compute_on_rank_0(void) {
+/* This is for `--threads 1` without `--distribute`, and must be the first scenario of its run. It has no child,
+ * because the load that a parent has claimed lasts a little longer than its work. A child that other programs on
+ * the machine slow down in that time cannot tell them from its parent, and leaves. */
+static void only_computing_process_stays(void) {
     pid_t home = getpid();
     for (long end = local_cpu_time() + USED_TIME; local_cpu_time() < end;) {
         compute_briefly();
         CHECK(local_pid() == home);
     }
 }
-
-/* This is for `--threads 1` without `--distribute`. */
-static void only_computing_process_stays(void) { CHECK(wait_for_child(start_child(compute_on_rank_0)) == 0); }
 
 /* This is for the same options, and never ends unless a process leaves rank 0. */
 static void one_of_two_computing_processes_leaves(void) {
